@@ -63,7 +63,10 @@ pub fn run(args: &ChaosArgs) -> Result<()> {
         }
         Some(dir) => dir.clone(),
         // A failed run leaves its directory behind.
-        None => tempfile::TempDir::with_prefix("kontiki-chaos-")?.keep(),
+        None => {
+            let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+            tempfile::Builder::new().prefix("kontiki-chaos-").permissions(private).tempdir()?.keep()
+        }
     };
     // The output files may be in the directory.
     fs::create_dir_all(&dir).with_context(|| format!("cannot use {}", dir.display()))?;

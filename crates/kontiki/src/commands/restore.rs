@@ -2,11 +2,14 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 use kontiki_bulk::backup::{Backup, Undelete, sync_parent, with_suffix};
+use kontiki_client::{Options, Secret};
+use kontiki_platform::random_token;
 use kontiki_terminal::Connector;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -65,9 +68,16 @@ fn restore_into_dir(args: &RestoreArgs, dir: &Path, backup: &Backup) -> Result<S
             );
         }
     }
-    let mut cluster = TemporaryCluster::start(args, &staging)?;
+    let create = || {
+        staging.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::DirBuilder::new().mode(0o700).create(&staging)
+    };
+    create().with_context(|| format!("cannot create {}", staging.display()))?;
+    let token = random_token()?;
+    let mut cluster = TemporaryCluster::start(args, &staging, &token)?;
+    let timeout = Options::default().timeout.max(args.address.call_timeout());
     let connector =
-        Connector::local(&cluster.address).with_min_timeout(args.address.call_timeout());
+        Connector::new(cluster.address.clone(), timeout, Some(Secret::new(token)), None)?;
     let size = backup.restore(&connector, args.overwrite.policy(), args.allow_partial)?;
     cluster.stop()?;
     fs::rename(&staging, dir)
@@ -76,7 +86,8 @@ fn restore_into_dir(args: &RestoreArgs, dir: &Path, backup: &Backup) -> Result<S
     Ok(size)
 }
 
-/// A temporary `kontiki up` cluster, which runs for the duration of the restore.
+/// A temporary `kontiki up` cluster, which runs for the duration of the restore. Only this process
+/// knows its password.
 struct TemporaryCluster {
     up: Child,
     /// gRPC address of a node.
@@ -84,7 +95,7 @@ struct TemporaryCluster {
 }
 
 impl TemporaryCluster {
-    fn start(args: &RestoreArgs, dir: &Path) -> Result<Self> {
+    fn start(args: &RestoreArgs, dir: &Path, token: &str) -> Result<Self> {
         let binary = std::env::current_exe().context("cannot locate the kontiki executable")?;
         let mut command = Command::new(binary);
         // The temporary cluster must not inherit the addresses and credentials meant for the real
@@ -93,6 +104,7 @@ impl TemporaryCluster {
             command.env_remove(name);
         });
         let mut up = command
+            .envs([("KONTIKI_REQUIREPASS", token), ("KONTIKI_CLUSTER_SECRET", token)])
             .args(["up", "--base-port", "0", "--nodes", &args.nodes.to_string()])
             .args(["--groups", &args.groups.to_string(), "--dir"])
             .arg(dir)
