@@ -16,7 +16,7 @@ class MapReduce(System):
         listen = address(free_ports(1)[0])
         self.connect = options(coordinator=f"http://{listen}")
         flags = options(listen=listen, lease=10, dir=self.directory / "coordinator")
-        self.spawn(run.kontiki, "mr", "coordinator", *flags)
+        self.spawn(run.kontiki, "mr", "coordinator", "--insecure", *flags)
         self.workers = [self.start_worker(number) for number in range(workers)]
         self.wait_until(lambda: len(self.status()["workers"]) == workers)
 

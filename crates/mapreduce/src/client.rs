@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use kontiki_net::LiveSecurity;
 use kontiki_platform::random_u64;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
@@ -107,12 +108,12 @@ impl Client {
     }
 
     /// Creates a client that authenticates with the secret in `security`, or else its password.
+    /// For a local coordinator without a password, it uses the [token file](crate::rpc::token).
     ///
     /// # Errors
     /// [`ClientError::Address`].
     pub fn with_security(url: &str, security: &Security) -> Result<Self, ClientError> {
-        let token = security.secret.as_ref().or(security.password.as_ref());
-        let coordinators = Coordinators::connect(url, token, security.tls.as_ref());
+        let coordinators = Coordinators::connect(url, security.token(), security.tls.as_ref());
         let coordinators = coordinators.map_err(ClientError::Address)?;
         Ok(Self {
             url: url.to_owned(),
@@ -144,6 +145,12 @@ impl Client {
 
     pub(crate) fn security(&self) -> &Security {
         &self.security
+    }
+
+    /// Returns the credentials for calls to workers.
+    fn worker_security(&self) -> Security {
+        let password = self.coordinators.workers_token().or(self.security.password.as_ref());
+        Security { password: password.cloned(), ..self.security.clone() }
     }
 
     pub(crate) fn unreachable(&self, reason: &str) -> ClientError {
@@ -278,7 +285,11 @@ impl Client {
         let outputs =
             |mut coordinator: Coordinator| async move { coordinator.map_outputs(request).await };
         let reply = self.call(CALL_TIMEOUT, outputs).await?;
-        Ok(MapOutputs::new(PeerConnections::new(self.security.clone()), job, reply))
+        Ok(MapOutputs::new(
+            PeerConnections::new(LiveSecurity::new(self.worker_security())),
+            job,
+            reply,
+        ))
     }
 
     /// Tries each coordinator at most once, with the given timeout, until one responds.
@@ -297,6 +308,9 @@ impl Client {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };
+            if status.code() == Code::Unauthenticated && self.coordinators.find_tokens() {
+                continue;
+            }
             self.coordinators.note_failure(current_index, status.code());
             let reason = self.transient_cause(status)?;
             remaining -= 1;

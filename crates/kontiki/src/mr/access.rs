@@ -21,7 +21,8 @@ pub(super) struct AccessArgs {
     /// File whose first line is the secret shared by the coordinator and its workers.
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// File whose first line is the password for submitting and inspecting jobs.
+    /// File whose first line is the password for submitting and inspecting jobs. Workers need it too,
+    /// unless they have a secret or mutual TLS.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// Certificate of the trusted CA (PEM). Enables TLS for the coordinator and workers.
@@ -44,10 +45,10 @@ pub(super) struct ServerArgs {
     /// Require workers to present a certificate (mutual TLS).
     #[arg(long, requires = "tls_certificate")]
     tls_peer_certificates: bool,
-    /// Allow a non-loopback address without a secret and a password. Anyone who can reach the port
-    /// can then run commands on the workers.
+    /// Allow a non-loopback address without a secret and a password, and create no token file. Anyone
+    /// who can reach the port can then run commands on the workers.
     #[arg(long)]
-    insecure: bool,
+    pub(super) insecure: bool,
 }
 
 /// Credentials for stores used as input, output or journal (`kontiki://HOST:PORT/PREFIX`).

@@ -74,7 +74,7 @@ fn describe(writer: LockHolder) -> String {
         LockHolder::Gone => return "its job was killed\nhint: run it again".to_owned(),
         LockHolder::Remote(url, job) => (url, job),
     };
-    // The URL comes from a file, so the coordinator gets no credentials.
+    // The URL comes from a file, so the coordinator gets no credentials but its own token.
     let query = async {
         let client = Client::new(&url).ok()?;
         tokio::time::timeout(STATUS_TIMEOUT, client.wait(job, Duration::ZERO)).await.ok()?.ok()

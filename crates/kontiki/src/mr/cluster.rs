@@ -3,13 +3,16 @@
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::client::Client;
 use kontiki_mapreduce::coordinator::{Coordinator, CoordinatorConfig};
 use kontiki_mapreduce::job::registry::Jobs;
+use kontiki_mapreduce::rpc::access::Secret;
 use kontiki_mapreduce::rpc::address::default_listen_address;
+use kontiki_mapreduce::rpc::token;
 use kontiki_mapreduce::worker::{Worker, WorkerConfig};
 use kontiki_schedule::{Config, JobId};
 use serde_json::Value;
@@ -21,6 +24,9 @@ use crate::parent::die_with;
 
 /// The state code of a cancelled job in a status reply.
 const CANCELLED: u32 = 3;
+
+const NO_TOKEN_FILE: &str =
+    "cannot keep a token under ~/.kontiki\nhint: set HOME, --password-file, or --insecure";
 
 /// Builds the I/O runtime. User code never runs on its threads.
 pub(super) fn runtime() -> Result<Runtime> {
@@ -69,12 +75,20 @@ pub(super) fn parse_timeout(seconds: f64) -> Result<Duration> {
 /// Runs a coordinator until Ctrl-C or SIGTERM.
 pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<()> {
     let listen = resolve_address(&args.listen)?;
+    let http = args.http.as_deref().map(resolve_address).transpose()?;
+    let mut security = args.access.server(&args.server, listen, true)?;
+    if let Some(http) = http {
+        args.access.server(&args.server, http, true)?;
+    }
+    let needs_token = security.password.is_none() && !args.server.insecure;
+    let token = needs_token.then(|| token::prepare(listen)).transpose().context(NO_TOKEN_FILE)?;
+    security.password = security.password.or(token.clone());
     let config = CoordinatorConfig {
         directory: args.dir.clone(),
         listen,
-        http: args.http.as_deref().map(resolve_address).transpose()?,
+        http,
         schedule: schedule_config(&args.schedule)?,
-        security: args.access.server(&args.server, listen, true)?,
+        security,
     };
     if !(0.5..=3600.0).contains(&args.takeover) {
         bail!("--takeover must be between 0.5 and 3600 seconds");
@@ -86,6 +100,8 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<()> {
             None => Coordinator::start(config)?,
             Some(url) => {
                 let on_standby = |own_address: SocketAddr, leader: &str| {
+                    // A failure recurs, and is reported, when this coordinator takes over.
+                    let _ = publish_token(own_address, token.as_ref());
                     println!("standing by  grpc {own_address}  leads {leader}");
                 };
                 let journal = url.as_bytes();
@@ -96,6 +112,12 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<()> {
             }
         };
         coordinator.set_backup_after(backup_after).await;
+        let named = args.http.iter().chain([&args.listen]).filter_map(|it| it.rsplit_once(':'));
+        let hosts = named.map(|(host, _)| host.to_owned()).chain(args.http_hosts.iter().cloned());
+        coordinator.set_http_hosts(hosts.collect());
+        if let Some(path) = publish_token(coordinator.address(), token.as_ref())? {
+            eprintln!("note: no password is set, so callers need the token in {}", path.display());
+        }
         let http = coordinator.http_address().map(|http| format!("  http {http}"));
         println!("listening  grpc {}{}", coordinator.address(), http.unwrap_or_default());
         tokio::select! {
@@ -109,6 +131,14 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<()> {
             }
         }
     })
+}
+
+/// Stores a coordinator's token and returns its file, or removes that of a predecessor.
+fn publish_token(address: SocketAddr, token: Option<&Secret>) -> Result<Option<PathBuf>> {
+    if token.is_none() {
+        token::withdraw(address);
+    }
+    token.map(|token| token::publish(address, token)).transpose().context(NO_TOKEN_FILE)
 }
 
 /// Runs a worker until Ctrl-C or SIGTERM.

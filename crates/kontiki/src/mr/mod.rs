@@ -323,9 +323,14 @@ struct CoordinatorArgs {
     /// requires a password and a secret (or mutual TLS), or --insecure.
     #[arg(long, default_value = "127.0.0.1:7300", value_name = "HOST:PORT")]
     listen: String,
-    /// Listen address for the status page and metrics.
+    /// Listen address for the status page and metrics. A non-loopback address has the requirements
+    /// of --listen.
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
+    /// Comma-separated host names under which the status page may be opened. IP addresses,
+    /// `localhost` and the hosts of --http and --listen always work.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "http")]
+    http_hosts: Vec<String>,
     #[command(flatten)]
     schedule: ScheduleArgs,
     #[command(flatten)]

@@ -1,38 +1,44 @@
 //! The coordinator's HTTP endpoints: status pages, JSON status and Prometheus metrics.
 //!
 //! If a password is set, commands, paths and stderr are shown only to requests that present it, by
-//! basic authentication with any user name or as a bearer token. Others get the rest.
+//! basic authentication with any user name or as a bearer token. Others get the rest. Like
+//! the console, the pages check `Host` against DNS rebinding.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::Router;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::get;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_console::check_host;
+use kontiki_net::{LiveSecurity, Role};
 use kontiki_schedule::JobId;
 use serde_json::Value;
 use tokio::net::TcpListener;
 
 use super::core::CoreHandle;
 use super::{pages, status};
-use crate::rpc::access::Secret;
 use crate::runtime::run_blocking;
+
+/// The names under which the pages may be opened, besides IP addresses and `localhost`.
+pub(super) type Hosts = Arc<OnceLock<Vec<String>>>;
 
 #[derive(Clone)]
 struct HttpState {
     core: CoreHandle,
     history: Option<Arc<PathBuf>>,
-    password: Option<Secret>,
+    security: LiveSecurity,
 }
 
 impl HttpState {
     fn is_authorized(&self, headers: &HeaderMap) -> bool {
-        let Some(password) = &self.password else { return true };
-        presented_password(headers).is_some_and(|presented| password.matches(&presented))
+        let demand = self.security.demand(Role::Viewer);
+        presented_password(headers).map_or(!demand.needs_token(), |it| demand.accepts(&it))
     }
 
     /// Returns the part of a status that the request may see.
@@ -61,20 +67,29 @@ pub(super) async fn serve(
     listener: TcpListener,
     core: CoreHandle,
     history: Option<PathBuf>,
-    password: Option<Secret>,
+    security: LiveSecurity,
+    hosts: Hosts,
 ) {
-    let pages = HttpState { core, history: history.map(Arc::new), password };
+    let pages = HttpState { core, history: history.map(Arc::new), security };
     let routes = Router::new()
         .route("/", get(overview_page))
         .route("/login", get(login))
         .route("/status.json", get(status_json))
-        .route("/metrics", get(metrics))
         .route("/jobs/{job}", get(job_page))
         .route("/history/{job}", get(history_json))
+        .route_layer(from_fn_with_state(hosts, require_known_host))
+        .route("/metrics", get(metrics))
         .route("/healthz", get(|| async { "ok\n" }))
         .with_state(pages);
     if let Err(error) = axum::serve(listener, routes).await {
         tracing::warn!(%error, "HTTP server failed");
+    }
+}
+
+async fn require_known_host(State(hosts): State<Hosts>, request: Request, next: Next) -> Response {
+    match check_host(request.headers(), hosts.get().map_or(&[], Vec::as_slice), "--http-hosts") {
+        Ok(_) => next.run(request).await,
+        Err(error) => error.into_response(),
     }
 }
 

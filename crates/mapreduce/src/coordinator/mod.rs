@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kontiki_net::{Limits, serve_routes};
+use kontiki_net::{Limits, LiveSecurity, serve_routes};
 use kontiki_platform::random_u64;
 use kontiki_schedule::{Config, NoJournal, Record, RecoverError, Scheduler};
 use kontiki_wal::disk::{Disk, RealDisk};
@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tonic::service::Routes;
 
 use self::core::CoreHandle;
-use crate::rpc::access::{Secret, Security};
+use crate::rpc::access::Security;
 use crate::rpc::proto::MESSAGE_BYTES_MAX;
 use crate::rpc::proto::coordinator_server::CoordinatorServer;
 use crate::runtime::clock::now;
@@ -88,6 +88,7 @@ pub struct Coordinator {
     /// A guard that shuts down the gRPC server and its connections when dropped.
     _stop: oneshot::Sender<()>,
     http_server: Option<JoinHandle<()>>,
+    http_hosts: http::Hosts,
 }
 
 impl Coordinator {
@@ -149,6 +150,12 @@ impl Coordinator {
         self.http
     }
 
+    /// Sets the names under which the status page may be opened, besides IP addresses and
+    /// `localhost`. Only the first call has an effect.
+    pub fn set_http_hosts(&self, hosts: Vec<String>) {
+        let _ = self.http_hosts.set(hosts);
+    }
+
     /// Sets the time without progress after which a task gets a backup attempt. The default is 10 s.
     pub async fn set_backup_after(&self, time: Duration) {
         // A stopped coordinator schedules nothing.
@@ -191,7 +198,7 @@ struct Listeners {
     address: SocketAddr,
     http: Option<(SocketAddr, tokio::net::TcpListener)>,
     history: Option<PathBuf>,
-    password: Option<Secret>,
+    security: LiveSecurity,
     core: Arc<OnceLock<CoreHandle>>,
     stop: oneshot::Sender<()>,
 }
@@ -220,7 +227,7 @@ impl Listeners {
         let service = CoordinatorServer::new(service)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let password = config.security.password.clone();
+        let security = LiveSecurity::from(&config.security);
         let (stop, stopped) = oneshot::channel::<()>();
         spawn(async move {
             let stopped = async {
@@ -232,7 +239,7 @@ impl Listeners {
                 tracing::error!(%error, "gRPC server failed");
             }
         });
-        Ok(Self { address, http, history, password, core, stop })
+        Ok(Self { address, http, history, security, core, stop })
     }
 
     /// Becomes the leader: starts the scheduler thread and the HTTP server.
@@ -245,8 +252,11 @@ impl Listeners {
         let (core, failure) = started.map_err(CoordinatorError::Start)?;
         let _ = self.core.set(core.clone());
         let http = self.http.as_ref().map(|(address, _)| *address);
-        let serve_http =
-            |(_, listener)| spawn(http::serve(listener, core.clone(), self.history, self.password));
+        let http_hosts = http::Hosts::default();
+        let hosts = Arc::clone(&http_hosts);
+        let serve_http = |(_, listener)| {
+            spawn(http::serve(listener, core.clone(), self.history, self.security, hosts))
+        };
         let http_server = self.http.map(serve_http);
         Ok(Coordinator {
             address: self.address,
@@ -255,6 +265,7 @@ impl Listeners {
             core,
             _stop: self.stop,
             http_server,
+            http_hosts,
         })
     }
 }

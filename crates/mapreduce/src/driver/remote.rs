@@ -16,8 +16,9 @@ use crate::client::{Client, ClientError, JOB_CANCELLED, JOB_DONE, JOB_FAILED, Su
 use crate::coordinator::{Coordinator, CoordinatorConfig};
 use crate::error::FenceLost;
 use crate::job::description::Description;
-use crate::rpc::access::Security;
+use crate::rpc::access::{Secret, Security};
 use crate::rpc::proto::JobStatus;
+use crate::rpc::token;
 use crate::runtime::blocking_io;
 use crate::storage::store::{ViewKeepAlive, keep_views_alive};
 
@@ -124,7 +125,7 @@ impl RemoteJob {
         let run = async {
             let work = self.output.create_work_dir()?;
             let mut cluster = LocalCluster::start(count, &work, &command)?;
-            let client = Client::new(&cluster.url)?;
+            let client = Client::with_security(&cluster.url, &cluster.security)?;
             let mut has_workers = true;
             let cancel = async {
                 tokio::select! {
@@ -232,6 +233,8 @@ impl Client {
 /// A coordinator in this process, and its worker processes. Dropping it kills them.
 struct LocalCluster {
     url: String,
+    /// A random password, which only this process and its workers know.
+    security: Security,
     workers: Vec<Child>,
     _coordinator: Coordinator,
 }
@@ -242,20 +245,23 @@ impl LocalCluster {
         work: &Path,
         command: &dyn Fn(&str, &Path) -> io::Result<Command>,
     ) -> io::Result<Self> {
+        let password = kontiki_platform::random_token()?;
+        let security = Security { password: Some(Secret::new(&*password)), ..Security::default() };
         let coordinator = Coordinator::start(CoordinatorConfig {
             directory: None,
             listen: ([127, 0, 0, 1], 0).into(),
             http: None,
             schedule: Config::default(),
-            security: Security::default(),
+            security: security.clone(),
         });
         let coordinator = coordinator.map_err(io::Error::other)?;
         let url = format!("http://{}", coordinator.address());
-        let mut cluster = Self { url, workers: Vec::new(), _coordinator: coordinator };
+        let mut cluster = Self { url, security, workers: Vec::new(), _coordinator: coordinator };
         for number in 1..=count {
-            let worker = command(&cluster.url, &work.join(format!("worker-{number}")))?.spawn();
+            let mut worker = command(&cluster.url, &work.join(format!("worker-{number}")))?;
+            token::pass_to(&mut worker, &cluster.url, &password);
             let failed = |error| io::Error::other(format!("cannot start a worker: {error}"));
-            cluster.workers.push(worker.map_err(failed)?);
+            cluster.workers.push(worker.spawn().map_err(failed)?);
         }
         Ok(cluster)
     }

@@ -2,7 +2,7 @@
 //!
 //! | Caller | Required credentials |
 //! |---|---|
-//! | A worker | The secret, if set, and a certificate, if `tls.peer_certificates` is set |
+//! | A worker | The secret, and a certificate if `tls.peer_certificates` is set. With neither, the password |
 //! | A client that submits or inspects jobs | The password or the secret, if a password is set |
 //!
 //! A worker presents the same credentials to the coordinator and to other workers.
@@ -41,7 +41,7 @@ pub(crate) fn connect_peer(
     security: &Security,
     received: Arc<AtomicU64>,
 ) -> Result<Authenticated, String> {
-    let credentials = (security.secret.as_ref(), security.tls.as_ref());
+    let credentials = (security.token(), security.tls.as_ref());
     open(address, credentials, PEER_CONNECT_TIMEOUT, received)
 }
 

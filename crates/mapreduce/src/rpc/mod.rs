@@ -4,3 +4,4 @@ pub mod access;
 pub mod address;
 pub(crate) mod failover;
 pub mod proto;
+pub mod token;

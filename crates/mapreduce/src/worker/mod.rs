@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kontiki_net::{Limits, serve_routes};
+use kontiki_net::{Limits, LiveSecurity, serve_routes};
 use kontiki_schedule::{AttemptRef, JobId, Report, SLOTS_MAX};
 use tokio::sync::{Notify, OnceCell, watch};
 use tokio::task::JoinHandle;
@@ -134,6 +134,7 @@ struct WorkerContext {
     tracker: AttemptTracker,
     dir: WorkerDirectory,
     peers: PeerConnections,
+    security: LiveSecurity,
     coordinators: Coordinators,
     address: String,
     slots: u32,
@@ -170,7 +171,6 @@ fn undecodable(error: serde_json::Error) -> TaskError {
 pub struct Worker {
     shared: Arc<WorkerContext>,
     listener: std::net::TcpListener,
-    security: Security,
     refused: watch::Receiver<Option<String>>,
     url: String,
     unreachable_timeout: Option<Duration>,
@@ -202,19 +202,20 @@ impl Worker {
         let failed = |source| WorkerError::Listen { address: config.listen, source };
         let listener = std::net::TcpListener::bind(config.listen).map_err(failed)?;
         let local = listener.local_addr().map_err(failed)?;
-        let Security { secret, tls, .. } = &config.security;
+        let (token, tls) = (config.security.token(), &config.security.tls);
         if tls.as_ref().is_some_and(|tls| tls.identity.is_none()) {
             let text = "a worker with TLS needs a certificate and its key".to_owned();
             return Err(WorkerError::Setting(text));
         }
-        let coordinators =
-            Coordinators::connect(&config.coordinator, secret.as_ref(), tls.as_ref())
-                .map_err(WorkerError::Setting)?;
+        let coordinators = Coordinators::connect(&config.coordinator, token, tls.as_ref())
+            .map_err(WorkerError::Setting)?;
         let (refused, receiver) = watch::channel(None);
+        let security = LiveSecurity::from(&config.security);
         let shared = Arc::new(WorkerContext {
             tracker,
             dir,
-            peers: PeerConnections::new(config.security.clone()),
+            peers: PeerConnections::new(security.clone()),
+            security,
             coordinators,
             address: config
                 .advertise
@@ -232,8 +233,8 @@ impl Worker {
             refused,
         });
         let (url, limit) = (config.coordinator, config.patience);
-        let security = config.security;
-        Ok(Self { shared, listener, security, refused: receiver, url, unreachable_timeout: limit })
+        shared.adopt_workers_token();
+        Ok(Self { shared, listener, refused: receiver, url, unreachable_timeout: limit })
     }
 
     /// Returns the advertised address for fetching map output.
@@ -251,7 +252,7 @@ impl Worker {
     /// threads of running attempts continue.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), WorkerError> {
         let shared = Arc::clone(&self.shared);
-        let tasks = shared.spawn_tasks(self.listener, self.security);
+        let tasks = shared.spawn_tasks(self.listener);
         let refused = async {
             loop {
                 let reason = self.refused.borrow_and_update().clone();
@@ -287,13 +288,21 @@ impl Worker {
 }
 
 impl WorkerContext {
+    /// Makes the token of a local coordinator's workers the password, once it is found.
+    fn adopt_workers_token(&self) {
+        if let Some(token) = self.coordinators.workers_token() {
+            let password = Some(token.clone());
+            // Only invalid TLS settings fail, and the server reports those.
+            let _ = self
+                .security
+                .replace(Security { password, ..Security::clone(&self.security.now()) });
+        }
+    }
+
     /// Starts the shuffle service and the worker's loops. Unlike [`Worker::run`], this is not
     /// generic, so it is compiled once, with this crate's optimisation.
-    fn spawn_tasks(
-        self: &Arc<Self>,
-        listener: std::net::TcpListener,
-        security: Security,
-    ) -> [JoinHandle<()>; 4] {
+    fn spawn_tasks(self: &Arc<Self>, listener: std::net::TcpListener) -> [JoinHandle<()>; 4] {
+        let security = self.security.clone();
         let service = ShuffleServer::new(shuffle_service::ShuffleService(Arc::clone(self)))
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let partitions = PartitionsServer::new(shuffle_service::ShuffleService(Arc::clone(self)))
@@ -507,6 +516,12 @@ impl WorkerContext {
                     // under the new lease.
                     self.registrations.fetch_add(1, SeqCst);
                     self.apply_heartbeat_reply(&reply, sent_at);
+                }
+                Err(status)
+                    if status.code() == Code::Unauthenticated
+                        && self.coordinators.find_tokens() =>
+                {
+                    self.adopt_workers_token();
                 }
                 Err(status)
                     if matches!(

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tonic::Status;
 
-use crate::rpc::access::{Authenticated, Security, connect_peer};
+use kontiki_net::LiveSecurity;
+
+use crate::rpc::access::{Authenticated, connect_peer};
 use crate::rpc::proto::MESSAGE_BYTES_MAX;
 use crate::rpc::proto::shuffle_client::ShuffleClient;
 
@@ -22,11 +24,11 @@ pub(super) struct PeerChannel {
 #[derive(Clone)]
 pub(crate) struct PeerConnections {
     peers: Arc<Mutex<BTreeMap<String, PeerChannel>>>,
-    security: Security,
+    security: LiveSecurity,
 }
 
 impl PeerConnections {
-    pub(crate) fn new(security: Security) -> Self {
+    pub(crate) fn new(security: LiveSecurity) -> Self {
         Self { peers: Arc::default(), security }
     }
 
@@ -41,7 +43,7 @@ impl PeerConnections {
             return Ok(peer.clone());
         }
         let received = Arc::default();
-        let channel = connect_peer(address, &self.security, Arc::clone(&received));
+        let channel = connect_peer(address, &self.security.now(), Arc::clone(&received));
         let peer = PeerChannel { channel: channel.map_err(Status::invalid_argument)?, received };
         peers.insert(address.to_owned(), peer.clone());
         Ok(peer)

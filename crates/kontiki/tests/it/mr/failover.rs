@@ -20,7 +20,15 @@ struct Candidate {
 impl Candidate {
     fn start(dir: &Path, store: &Store, name: &str, takeover: &str) -> Self {
         let mut command = Command::new(kontiki());
-        command.args(["mr", "coordinator", "--listen", "127.0.0.1:0", "--takeover", takeover]);
+        command.args([
+            "mr",
+            "coordinator",
+            "--insecure",
+            "--listen",
+            "127.0.0.1:0",
+            "--takeover",
+            takeover,
+        ]);
         command.args(["--lease", "3", "--journal", &store.url(0, "mr/")]);
         let process = Process::start(command, &dir.join(name));
         let address = until("a coordinator's address", TIMEOUT, || {
@@ -196,7 +204,9 @@ fn graceful_shutdown_hands_over_immediately() {
 fn rejects_invalid_journal_settings() {
     let check = |arguments: &[&str], expected: &str| {
         let mut command = Command::new(kontiki());
-        command.args(["mr", "coordinator", "--listen", "127.0.0.1:0"]).args(arguments);
+        command
+            .args(["mr", "coordinator", "--insecure", "--listen", "127.0.0.1:0"])
+            .args(arguments);
         let finished = command.output().expect("run kontiki");
         let output = String::from_utf8_lossy(&finished.stderr);
         assert!(

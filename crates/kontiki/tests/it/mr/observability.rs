@@ -39,6 +39,7 @@ fn shows_attempts_and_their_stderr() {
     command.args([
         "mr",
         "coordinator",
+        "--insecure",
         "--listen",
         "127.0.0.1:0",
         "--http",
@@ -170,7 +171,11 @@ fn pages_need_the_password_for_commands_paths_and_stderr() {
     let fetch = |credentials: &str| {
         let mut stream = TcpStream::connect(&http).expect("connected");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
-        write!(stream, "GET {job} HTTP/1.0\r\nAuthorization: {credentials}\r\n\r\n").expect("sent");
+        write!(
+            stream,
+            "GET {job} HTTP/1.0\r\nHost: {http}\r\nAuthorization: {credentials}\r\n\r\n"
+        )
+        .expect("sent");
         std::io::read_to_string(stream).expect("a response")
     };
     assert!(!fetch("Bearer wrong").contains("private"));

@@ -34,7 +34,7 @@ fn cat(dir: &Directory, output: &str) -> Vec<u8> {
 fn resume(dir: &Directory, name: &str) -> (String, [Process; 2]) {
     let address = free_address().expect("a port").to_string();
     let processes = [
-        ("coordinator", format!("--dir {name}-journal --listen {address} --lease 2")),
+        ("coordinator", format!("--dir {name}-journal --listen {address} --lease 2 --insecure")),
         ("worker", format!("--dir {name}-worker --coordinator {address}")),
     ]
     .map(|(role, arguments)| {

@@ -143,6 +143,8 @@ impl Project {
             format!("{}:{}", kontiki().parent().unwrap().display(), env::var("PATH").unwrap());
         let script = format!("exec 2>&1; {}", command.replace(ADDRESS, &self.address));
         let shell = Program::new("sh").args(["-c", &script]).current_dir(&self.dir);
+        // The coordinator keeps its token in the home directory, and Cargo its registry.
+        let shell = if command == BUILD { shell } else { shell.env("HOME", self.root.path()) };
         shell.env("PATH", path).env("CARGO_TARGET_DIR", "target")
     }
 

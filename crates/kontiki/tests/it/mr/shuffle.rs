@@ -147,7 +147,7 @@ fn large_plan_completes_without_a_driver_and_with_few_calls() {
 fn upgrade_resumes_the_journal_and_declines_the_old_workers() {
     let Some(release) = previous_release() else { return };
     let (dir, address) = (input(), free_address().expect("a port"));
-    let coordinator = format!("mr coordinator --dir journal --listen {address}");
+    let coordinator = format!("mr coordinator --insecure --dir journal --listen {address}");
     let worker = format!("mr worker --dir scratch --coordinator {address}");
     let job = format!(
         "mr run --mapper cat --reducer ./reduce --split-size 50 --input in --output out --coordinator {address}"

@@ -129,7 +129,9 @@ fn access_from_env() -> io::Result<Access> {
     };
     let tls = match variable("KONTIKI_TLS_AUTHORITY") {
         Some(authority) => {
-            let files = Tls::from_files(None, Some(authority.as_ref()));
+            let identity = variable("KONTIKI_TLS_CERTIFICATE").zip(variable("KONTIKI_TLS_KEY"));
+            let identity = identity.as_ref().map(|(chain, key)| (chain.as_ref(), key.as_ref()));
+            let files = Tls::from_files(identity, Some(authority.as_ref()));
             let files = files.map_err(|error| io::Error::other(error.to_string()))?;
             Some(Tls { server_name: variable("KONTIKI_TLS_SERVER_NAME"), ..files })
         }

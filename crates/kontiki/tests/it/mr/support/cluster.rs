@@ -27,7 +27,16 @@ pub(crate) struct MrCluster {
 
 fn start_coordinator(root: &Path, listen: &str, lease: &str) -> Process {
     let mut command = Command::new(kontiki());
-    command.args(["mr", "coordinator", "--listen", listen, "--lease", lease, "--dir"]);
+    command.args([
+        "mr",
+        "coordinator",
+        "--insecure",
+        "--listen",
+        listen,
+        "--lease",
+        lease,
+        "--dir",
+    ]);
     command.arg(root.join("coordinator"));
     Process::start(command, &root.join("coordinator-log"))
 }
