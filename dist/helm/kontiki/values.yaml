@@ -24,8 +24,8 @@ maintenance: false
 
 auth:
   # A Secret with the keys `password` and `cluster-secret`. If empty, a hook generates one, which
-  # upgrades and rollbacks leave alone. Set it if you install with --no-hooks, or render the chart
-  # without a cluster, as Argo CD does.
+  # upgrades and rollbacks leave alone. Set it if you install with --no-hooks. Rendering the chart
+  # without a cluster, as Argo CD does, requires it.
   # Changes load without a restart. A rotation adds the keys `password-old` and `cluster-secret-old`.
   existingSecret: ""
 
@@ -92,5 +92,7 @@ podLabels: {}
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
-# Default: prefer one pod per host.
+# Let pods share a host, as in a test cluster. The loss of that host can then stop the store.
+allowSharedHosts: false
+# A `podAntiAffinity` here replaces the rule of one pod per host.
 affinity: {}

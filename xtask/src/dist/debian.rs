@@ -42,6 +42,7 @@ pub(super) fn package(build: &Build<'_>) -> Result<Option<PathBuf>> {
 
     let file = build.output.join(format!("kontiki_{}_{}.deb", build.version, architecture.trim()));
     Program::new("chmod").args(["-R", "u=rwX,go=rX"]).args([&tree]).output()?;
+    Program::new("chmod").args(["0640"]).args([tree.join("etc/kontiki/kontiki.toml")]).output()?;
     let options = ["--root-owner-group", "-Zgzip", "-z6", "--build"];
     Program::new("dpkg-deb").args(options).args([&tree, &file]).output()?;
     Ok(Some(file))

@@ -1,6 +1,7 @@
 //! Smoke tests: each package runs the README's first example, outside the checkout.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -32,6 +33,8 @@ pub(super) fn run_debian_package(package: &Path) -> Result<()> {
     in_temporary_dir(|dir| {
         Program::new("dpkg-deb").args(["--extract"]).args([package, dir]).output()?;
         let binary = dir.join("usr/bin/kontiki");
+        let mode = fs::metadata(dir.join("etc/kontiki/kontiki.toml"))?.permissions().mode() & 0o777;
+        ensure!(mode == 0o640, "kontiki.toml has mode {mode:o}");
         let check = ["config", "--check", "--config", "etc/kontiki/kontiki.toml"];
         Program::new(&binary).args(check).current_dir(dir).output()?;
         run_example(&binary, dir)

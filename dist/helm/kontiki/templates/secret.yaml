@@ -11,9 +11,9 @@ but still exists.
 {{- $live := lookup "v1" "Secret" .Release.Namespace $name }}
 {{- $isInRelease := dig "metadata" "annotations" "meta.helm.sh/release-name" "" $live }}
 {{- if or (not $live) $isInRelease }}
-{{- if not $live }}
-# WARNING: these values are random. A tool that renders the chart without a cluster, as Argo CD
-# does, replaces them at every sync, which locks out clients and peers. Set auth.existingSecret.
+{{- /* A cluster answers with a list, even an empty one. Without a cluster, `lookup` returns nothing. */}}
+{{- if not (or $live (lookup "v1" "Secret" .Release.Namespace "")) }}
+{{- fail "without a cluster, as in `helm template` or Argo CD, every rendering would generate a new password: create a Secret with the keys password and cluster-secret, and set auth.existingSecret" }}
 {{- end }}
 apiVersion: v1
 kind: Secret

@@ -29,16 +29,24 @@ spec:
     spec:
       terminationGracePeriodSeconds: {{ if .Values.maintenance }}1{{ else }}{{ add .Values.safeToStopSeconds 30 }}{{ end }}
       affinity:
-        {{- if .Values.affinity }}
-        {{- toYaml .Values.affinity | nindent 8 }}
-        {{- else }}
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey (.Values.affinity | default dict) "podAntiAffinity") }}
         podAntiAffinity:
+          {{- if .Values.allowSharedHosts }}
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {{- include "kontiki.selector" . | nindent 20 }}
+          {{- else }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "kontiki.selector" . | nindent 18 }}
+          {{- end }}
         {{- end }}
       topologySpreadConstraints:
         - maxSkew: 1

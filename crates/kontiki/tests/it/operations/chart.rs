@@ -47,6 +47,7 @@ fn project(path: &str) -> PathBuf {
 fn helm_template() -> Command {
     let mut helm = Command::new("helm");
     helm.args(["template", "db"]).arg(project("dist/helm/kontiki"));
+    helm.arg("--set=auth.existingSecret=db-kontiki-auth");
     helm
 }
 
@@ -343,7 +344,9 @@ fn invalid_values_are_rejected() {
         };
         assert!(!passes && output.contains(expected), "{value}: {output}");
     }
-    succeed(helm_template().args(["--set", "global.a=b,image.tag=7,settings.level_max=2"]));
+    succeed(
+        helm_template().args(["--set", "global.a=b,image.tag=7,settings.cluster_version_max=6"]),
+    );
 }
 
 #[test]

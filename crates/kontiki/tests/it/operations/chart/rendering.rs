@@ -40,9 +40,11 @@ impl Chart {
                 let call = format!("lookup {api:?} {kind:?} .Release.Namespace {name}");
                 template = template.replace(&call, &format!("default dict .Values.global.{kind}"));
             }
+            let list = r#"lookup "v1" "Secret" .Release.Namespace """#;
+            template = template.replace(list, "default dict .Values.global.SecretList");
             fs::write(path, template).expect("a template");
         }
-        Some(Self { dir, live: json!({}), _root })
+        Some(Self { dir, live: json!({"SecretList": {"items": []}}), _root })
     }
 
     /// Returns the manifests of an upgrade, or Helm's error.
@@ -93,13 +95,35 @@ fn secret_stays_outside_the_release_unless_an_older_chart_owns_it() {
         manifests.split("\n---").find(|it| it.contains("kind: Secret")).map(str::to_owned)
     };
     assert!(secret(&chart).expect("a hook").contains("helm.sh/hook: pre-install,pre-upgrade\n"));
-    assert!(secret(&chart).expect("a hook").contains("Argo CD"));
     chart.live["Secret"] = json!({"data": {"password": "b2xk"}});
     assert_eq!(secret(&chart), None);
     chart.live["Secret"]["metadata"] = json!({"annotations": {"meta.helm.sh/release-name": "db"}});
     let kept = secret(&chart).expect("a Secret");
     assert!(kept.contains(r#"password: "b2xk""#) && !kept.contains("helm.sh/hook"), "{kept}");
-    assert!(!kept.contains("WARNING"), "{kept}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn rendering_without_a_cluster_needs_an_existing_secret() {
+    let Some(mut chart) = Chart::new() else { return };
+    chart.live = json!({});
+    chart.assert_refused("nodes=3", "set auth.existingSecret");
+    chart.render("auth.existingSecret=auth").expect("manifests");
+}
+
+#[test]
+#[ignore = "slow"]
+fn pods_need_separate_hosts_unless_told_otherwise() {
+    let Some(chart) = Chart::new() else { return };
+    for (values, is_required) in [
+        ("nodes=3", true),
+        ("affinity.nodeAffinity.a=b", true),
+        ("affinity.podAntiAffinity.a=b", false),
+        ("allowSharedHosts=true", false),
+    ] {
+        let manifests = chart.render(values).expect("manifests");
+        assert_eq!(manifests.contains("requiredDuringScheduling"), is_required, "{values}");
+    }
 }
 
 #[test]
