@@ -1,6 +1,7 @@
 //! Integration tests that run the `kontiki` binary as real processes.
 
 mod acceptance;
+mod access;
 mod fuzz;
 mod mr;
 mod native;
