@@ -152,6 +152,8 @@ impl Control for ScriptControl {
         // A kill applies to the rest of the write, which is all that a slow thread runs.
         if limits.time_class == TimeClass::Slow && !limits.is_killed() {
             limits.running = Some(limits.slow.register(call));
+            // Not earlier, since a thread that starves before it has registered cannot be killed.
+            lower_priority();
         }
     }
 
@@ -320,9 +322,6 @@ impl Runner {
         let (runner, owned) = (self.clone(), work.clone());
         let run = move || {
             let _guard = FailOnPanic(runner.node.local.events.clone(), "slow script");
-            if owned.time_class == TimeClass::Slow {
-                lower_priority();
-            }
             runner.run(&mut None, owned, true);
         };
         let thread = thread::Builder::new().name("slow script".into()).stack_size(STACK_BYTES);
