@@ -30,10 +30,11 @@ pub(crate) fn hide_from_process_list() {
     }
 }
 
-/// Returns `message` without the credentials of the URLs among the arguments.
+/// Returns `message` without the credentials of its URLs, and of those among the arguments.
 pub(crate) fn redact(message: &str) -> String {
     let arguments = ARGUMENTS.iter().filter_map(|argument| argument.to_str());
-    let credentials = arguments.filter_map(|text| Some(&text[url_credentials(text)?]));
+    let urls = message.split_whitespace().filter(|word| word.contains("://"));
+    let credentials = arguments.chain(urls).filter_map(|text| Some(&text[url_credentials(text)?]));
     credentials.fold(message.to_owned(), |message, it| message.replace(&format!("{it}@"), "***@"))
 }
 
