@@ -113,7 +113,7 @@ impl Harness {
             status: String::new(),
             is_probe: false,
         });
-        Heartbeat { worker: id, epoch: epoch, sequence: self.sequence, running: running.collect() }
+        Heartbeat { worker: id, epoch, sequence: self.sequence, running: running.collect() }
     }
 
     pub fn register(&mut self, number: u64) -> HeartbeatReply {
