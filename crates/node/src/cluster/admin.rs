@@ -20,7 +20,9 @@ use tonic::{Request, Response, Status};
 
 use crate::audit::Actor;
 use crate::cluster::decommission::{cordon, pause_moves};
-use crate::cluster::handshake::{check_hello, from_proto, single_node_refusal, to_proto};
+use crate::cluster::handshake::{
+    check_hello, check_joiner, from_proto, single_node_refusal, to_proto,
+};
 use crate::cluster::reshard;
 use crate::cluster::state_recovery;
 use crate::input::Input;
@@ -315,6 +317,7 @@ impl Admin for AdminService {
         if self.node.is_single_node {
             return Err(single_node_refusal());
         }
+        check_joiner(request.get_ref(), self.node.local.routing_table().cluster_version())?;
         self.peers.introduce(&request)?;
         if let Some(caller) = &request.get_ref().caller {
             self.node.local.events.send(Input::PeerHello(from_proto(caller)));

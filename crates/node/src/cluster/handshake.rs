@@ -45,6 +45,24 @@ pub(crate) fn check_hello(caller: &proto::HelloRequest, cluster: u64) -> Result<
     Ok(())
 }
 
+/// Rejects a new node whose release is too old for the store. Release 0.N supports version N.
+pub(crate) fn check_joiner(
+    hello: &proto::HelloRequest,
+    store: ClusterVersion,
+) -> Result<(), Status> {
+    let Some(caller) = hello.caller.as_ref().filter(|_| hello.cluster_id == 0) else {
+        return Ok(());
+    };
+    let minor = caller.version.strip_prefix("0.").and_then(|it| it.split('.').next()?.parse().ok());
+    match minor.is_some_and(|minor: u8| minor < store.get()) {
+        true => Err(Status::failed_precondition(format!(
+            "the store is at cluster version {store}, which release {} does not support",
+            caller.version
+        ))),
+        false => Ok(()),
+    }
+}
+
 pub(crate) fn to_proto(info: &NodeInfo) -> proto::NodeInfo {
     proto::NodeInfo {
         id: info.id.0,
