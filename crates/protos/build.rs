@@ -20,7 +20,7 @@ const SOURCES: [(&str, &[&str]); 3] = [
 ];
 
 /// The RPCs that the server of a bootstrapping node, and the tests' fake nodes, need not implement.
-const OPTIONAL_RPCS: [(&str, &str); 11] = [
+const OPTIONAL_RPCS: [(&str, &str); 12] = [
     ("Kv", "key_usage"),
     ("Kv", "describe_store"),
     ("Admin", "pause_moves"),
@@ -32,6 +32,7 @@ const OPTIONAL_RPCS: [(&str, &str); 11] = [
     ("Kv", "import"),
     ("Kv", "import_status"),
     ("Kv", "merge_lineage"),
+    ("Kv", "finish_restore"),
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_commands::command::record::ClusterRecord;
 use kontiki_commands::{Checked, KeyEvent};
 use kontiki_kv::{Outcome, SlotState};
 use kontiki_raft::{Entries, Receipt, RestartError, SnapshotMeta, StorageSpace};
@@ -44,6 +45,8 @@ pub enum Event {
         /// Keyspace events, if enabled.
         events: Vec<KeyEvent>,
     },
+    /// A group has a newer copy of the cluster record. Precedes the results of that state.
+    Record(Arc<ClusterRecord>),
     /// Script entries have taken effect. Precedes the [`Event::Applied`] that covers them.
     ScriptsTookEffect {
         /// The group.
@@ -203,6 +206,7 @@ impl Event {
                 core.publish_key_events(group, events);
                 core.applied(group, applied, log_time, next_due, outcomes);
             }
+            Self::Record(record) => core.adopt_record(record),
             Self::ScriptsTookEffect { group, entries } => core.scripts_took_effect(group, &entries),
             Self::Sized { group, size } => core.record_size(group, size),
             Self::Victims { group, victims } => core.victims(group, victims),

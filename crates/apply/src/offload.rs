@@ -26,6 +26,7 @@ struct StateBefore {
     applied: Index,
     cluster_version: ClusterVersion,
     txn_changes: u64,
+    record_version: u64,
 }
 
 impl StateBefore {
@@ -34,6 +35,7 @@ impl StateBefore {
             applied: machine.applied().index,
             cluster_version: machine.cluster_version(),
             txn_changes: machine.txn_changes(),
+            record_version: machine.record().version,
         }
     }
 }
@@ -193,6 +195,9 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         outputs: &mut Outputs<E, D>,
     ) {
         let Some(machine) = self.machines_mut().get_mut(group) else { return };
+        if machine.record().version != before.record_version {
+            outputs.events.push(Event::Record(machine.record().clone()));
+        }
         if !applied.effective_scripts.is_empty() {
             let entries = take(&mut applied.effective_scripts);
             outputs.events.push(Event::ScriptsTookEffect { group, entries });

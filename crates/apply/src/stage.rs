@@ -628,6 +628,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         let version = machine.cluster_version();
         self.members.insert(group, (meta.membership_id, Arc::clone(&meta.membership)));
         let configuration = configuration(group, &machine);
+        let record = Some(machine.record()).filter(|record| record.version > 0);
+        outputs.events.extend(record.cloned().map(Event::Record));
         self.machines.insert(group, machine);
         // Count the state's size even if no entry follows.
         self.prepare(group);

@@ -149,8 +149,8 @@ impl Fleet for RealFleet<'_, '_> {
         self.testbed.cluster.run_command(&arguments).is_ok()
     }
 
-    fn set_replicas(&mut self, via: NodeId, replicas: usize) -> bool {
-        self.command(via, &["CONFIG", "SET", "replicas", &replicas.to_string()])
+    fn set_replicas(&mut self, via: NodeId, replicas: usize) -> Result<bool, Violation> {
+        Ok(self.command(via, &["CONFIG", "SET", "replicas", &replicas.to_string()]))
     }
 
     fn set_paused(&mut self, via: NodeId, is_paused: bool) -> bool {

@@ -3,7 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use kontiki_net::proto::{Ancestor, MergeLineageRequest};
+use bytes::Bytes;
+use kontiki_net::proto::{Ancestor, FinishRestoreRequest, MergeLineageRequest};
+use tonic::{Code, Response};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -83,6 +85,28 @@ impl Client {
         let request = MergeLineageRequest { ancestors: ancestors.to_proto(), is_relayed: false };
         let response = self.call(CallKind::Idempotent, request, attempt).await?;
         Ok(Lineage::from_proto(&response.ancestors))
+    }
+
+    /// Ends a restore, given the value of the backup's settings key. Returns `false` if the store is
+    /// not upgraded from 0.6.0 yet.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    #[doc(hidden)]
+    pub async fn finish_restore(
+        &self,
+        settings: Bytes,
+        adopts_settings: bool,
+    ) -> Result<bool, Error> {
+        let request =
+            |session| FinishRestoreRequest { session: Some(session), settings, adopts_settings };
+        let attempt = |node: NodeChannel, request| async move {
+            match node.kv().finish_restore(request).await {
+                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(false)),
+                response => response.map(|response| response.map(|_| true)),
+            }
+        };
+        self.write(0, None, request, attempt).await
     }
 }
 

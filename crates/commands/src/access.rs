@@ -5,6 +5,8 @@ use kontiki_types::{LogTime, Slot};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, PatchedString, Rules, Value};
 
+use crate::cluster_record::ClusterRecord;
+use crate::write_request::RightsStamp;
 use crate::{EventClass, Meter, Used};
 
 /// The value and metadata of a live key.
@@ -52,6 +54,13 @@ pub trait Access {
     /// Returns the group's [import epoch](crate::command::import::is_following).
     fn import_epoch(&self) -> u64 {
         0
+    }
+
+    /// Returns whether the group knows of a later change to the rights that a write was checked
+    /// against.
+    fn outdates(&self, rights: RightsStamp) -> bool {
+        let _ = rights;
+        false
     }
 
     /// Returns the log time of the last applied entry, up to which expired keys may be deleted.
@@ -348,6 +357,11 @@ pub trait AccessMut: Access {
     /// Raises the group's import epoch to at least `epoch`.
     fn raise_import_epoch(&mut self, epoch: u64) {
         let _ = epoch;
+    }
+
+    /// Replaces the group's copy of the cluster record, if `record` is newer.
+    fn adopt_record(&mut self, record: &ClusterRecord) {
+        let _ = record;
     }
 
     /// Empties the script cache.

@@ -9,6 +9,7 @@ use kontiki_values::codec::decode_exact;
 use kontiki_values::encoding::BadBytes;
 use kontiki_values::reply::Reply;
 
+use crate::Precondition;
 use crate::command::Write;
 use crate::command::txn::writes::Assign;
 use crate::write_request::WriteRequest;
@@ -44,8 +45,8 @@ pub struct Run {
     pub low: Seq,
     /// The deadline of the [`WriteRequest`].
     pub deadline: LogTime,
-    /// The predecessor of the [`WriteRequest`].
-    pub after: Option<Seq>,
+    /// The precondition of the [`WriteRequest`].
+    pub precondition: Option<Precondition>,
     /// The completion record's slot, from the [`WriteRequest`].
     pub slot: Slot,
     /// The digest of the requested command. The effects cannot identify a retry, since each attempt
@@ -59,9 +60,9 @@ pub struct Run {
 
 impl Run {
     pub(crate) fn new(request: &WriteRequest, commands: Vec<Write>, reply: Reply) -> Self {
-        let &WriteRequest { client, seq, low, deadline, after, slot, ref command } = request;
+        let &WriteRequest { client, seq, low, deadline, precondition, slot, ref command } = request;
         let digest = hash64(0, command);
-        Self { client, seq, low, deadline, after, slot, digest, commands, reply }
+        Self { client, seq, low, deadline, precondition, slot, digest, commands, reply }
     }
 
     /// Returns the run's approximate size in the log without its commands, and checks that replicas
@@ -99,4 +100,4 @@ impl ScriptEffects {
 }
 
 fields!(ScriptEffects { now, directly_after, keys, versions, scripts, runs });
-fields!(Run { client, seq, low, deadline, after, slot, digest, commands, reply });
+fields!(Run { client, seq, low, deadline, precondition, slot, digest, commands, reply });

@@ -3,6 +3,7 @@
 
 pub mod access;
 pub mod budget;
+mod cluster_record;
 pub mod command;
 pub mod effects;
 pub mod key_row;
@@ -31,4 +32,4 @@ pub use speculation::{
     Base, Emitted, Execution, Groups, Interpreter, Plan, PlannedPart, Speculation,
     SpeculationFailure, execute_batch,
 };
-pub use write_request::WriteRequest;
+pub use write_request::{Precondition, RightsStamp, STALE_RIGHTS, WriteRequest};

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kontiki_apply::Stage;
+use kontiki_commands::command::record::ClusterRecord;
+use kontiki_commands::command::users::Users;
 use kontiki_commands::{EventFlags, TxnId};
 use kontiki_kv::{Applied, ChangedKeys};
 use kontiki_replica::FeedOutput;
@@ -23,6 +25,7 @@ use kontiki_wal::disk::Disk;
 use tracing::info;
 
 use crate::input::Input;
+use crate::users::UserCache;
 
 /// The allowance for clock skew: entries up to this much older than the process, by log time, still
 /// generate notifications.
@@ -36,6 +39,8 @@ pub enum ClientAction {
     Close(Vec<u64>),
     /// Resumes connections that wait for the peers.
     Wake(Vec<u64>),
+    /// Closes the connections that the change from these users to the cached ones affects.
+    UsersChanged(Arc<Users>),
     /// Submits [`Input::PollView`].
     PollView,
     /// Invalidates the stored message counts, and submits [`Input::Publish`].
@@ -49,6 +54,7 @@ pub type Actions<'a> = &'a mut dyn FnMut(ClientAction);
 pub struct ClientTables {
     /// The incarnation and boot in the client ids of local connections.
     boot: (Incarnation, u32),
+    pub users: UserCache,
     subscriptions: Mutex<Subscriptions>,
     /// Locked before `subscriptions` and the host's registry.
     view: Mutex<ClusterView>,
@@ -94,6 +100,7 @@ impl ClientTables {
     ) -> Self {
         Self {
             boot,
+            users: UserCache::default(),
             subscriptions: Mutex::new(Subscriptions::journaled()),
             view: Mutex::new(view),
             tracking: Mutex::new(tracking),
@@ -121,8 +128,18 @@ impl ClientTables {
         EventFlags::from_bits(self.events.load(Ordering::Relaxed))
     }
 
-    pub fn set_events(&self, flags: EventFlags) {
+    pub(crate) fn set_events(&self, flags: EventFlags) {
         self.events.store(flags.bits(), Ordering::Relaxed);
+    }
+
+    /// Caches users that are from their key, as at cluster version 6. With `replaces`, they need not
+    /// be newer, if the cache is still at that version.
+    pub fn update_users(&self, users: Users, replaces: Option<u64>, act: Actions<'_>) {
+        self.users
+            .update(users, replaces)
+            .map(ClientAction::UsersChanged)
+            .into_iter()
+            .for_each(act);
     }
 
     /// Calls `update` on the cluster view, and wakes the driver if that leaves work for it.
@@ -193,6 +210,13 @@ impl ClientTables {
 
 // The apply stage's interface.
 impl ClientTables {
+    /// Caches the users of a record, if it is newer. The apply stage does so before it executes reads,
+    /// whose answers bypass the driver.
+    #[inline]
+    pub fn adopt_record(&self, record: &ClusterRecord, act: Actions<'_>) {
+        self.users.adopt(record).map(ClientAction::UsersChanged).into_iter().for_each(act);
+    }
+
     /// Makes the group's next batch record the events and changed keys that clients need. Returns
     /// the applied index if peers subscribe to the changes.
     pub fn begin_batch<E: Engine, D: Disk>(

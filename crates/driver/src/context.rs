@@ -31,16 +31,18 @@ pub(crate) enum Requester {
     Barrier,
     View,
     Leftovers,
+    Record,
 }
 
 impl Requester {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Migration,
         Self::Topology,
         Self::Lifecycle,
         Self::Barrier,
         Self::View,
         Self::Leftovers,
+        Self::Record,
     ];
 
     /// Returns the task that an answer is for, if any.

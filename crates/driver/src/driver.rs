@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_apply::SpaceBudget;
+use kontiki_commands::command::settings::SettingValues;
 use kontiki_kv::Limit;
 use kontiki_raft::RestartError;
 use kontiki_replica::health::SyncTotals;
@@ -31,6 +32,7 @@ use crate::tasks::failover::Failover;
 use crate::tasks::leftovers::Leftovers;
 use crate::tasks::lifecycle::GroupLifecycle;
 use crate::tasks::migration::Migrations;
+use crate::tasks::record::RecordChanges;
 use crate::tasks::shutdown::Shutdown;
 use crate::tasks::state_recovery::StateRecovery;
 use crate::tasks::throttle::Throttle;
@@ -67,7 +69,9 @@ pub struct DriverSettings {
     pub group: GroupConfig,
     pub migrations: MigratorLimits,
     pub automation: AutomationSettings,
-    pub limit: Limit,
+    /// The cluster-wide settings in the node's configuration.
+    pub files: SettingValues,
+    /// `notify-keyspace-events`, as stored at cluster version 6.
     pub events: EventSetting,
     /// The size of the chunks in which large writes are sent and staged.
     pub chunk_bytes: usize,
@@ -92,6 +96,7 @@ pub struct Driver {
     state_recovery: StateRecovery,
     barriers: Barriers,
     leftovers: Leftovers,
+    record_changes: RecordChanges,
     views: ViewCalls,
     anti_entropy: AntiEntropy,
     failover: Failover,
@@ -113,6 +118,8 @@ pub struct Driver {
     peer_name_bytes: usize,
     /// The number of local clients' messages that the core has received.
     sequenced_publishes: u64,
+    /// The limit that the apply stage has.
+    limit: Limit,
     /// See [`Effect::Full`].
     is_store_full: bool,
     /// A reusable buffer, empty between flushes.
@@ -142,7 +149,7 @@ impl Driver {
             tombstones: replicas.tombstones,
             group: settings.group,
             chunk_bytes: settings.chunk_bytes,
-            limit: settings.limit,
+            files: settings.files,
             events: settings.events,
             messages_before_restart: settings.messages_before_restart,
             spreads_coordinators_eagerly: settings.spreads_coordinators_eagerly,
@@ -151,7 +158,6 @@ impl Driver {
         core.set_automation(settings.automation);
         // A first report without the free space would offer any amount.
         core.set_free_disk_bytes(replicas.budget.offered(replicas.free_bytes));
-        clients.set_events(settings.events.flags);
         if let Some(configuration) = replicas.configuration {
             core.set_configuration(configuration);
         }
@@ -162,6 +168,8 @@ impl Driver {
             core.open(replica).map_err(|error| (group, error))?;
             clients.add_replica(group);
         }
+        core.adopt_record(replicas.record);
+        clients.set_events(core.settings().events);
         let mut driver = Self {
             context: Context::new(core, now, wall),
             clients,
@@ -171,6 +179,7 @@ impl Driver {
             state_recovery: StateRecovery::new(replicas.lost, now),
             barriers,
             leftovers: Leftovers::default(),
+            record_changes: RecordChanges::default(),
             views: ViewCalls::default(),
             anti_entropy: AntiEntropy::default(),
             failover: Failover::default(),
@@ -187,6 +196,7 @@ impl Driver {
             routing_version: None,
             peer_name_bytes: 0,
             sequenced_publishes: 0,
+            limit: Limit::default(),
             is_store_full: false,
             effects: Vec::new(),
         };
@@ -309,6 +319,7 @@ impl Driver {
             self.topology.poll(context),
             self.barriers.poll(context),
             self.views.poll(context),
+            self.record_changes.poll(context),
             self.throttle.poll(context),
         ]
         .into_iter()
@@ -358,6 +369,7 @@ impl Driver {
             Requester::Lifecycle => self.lifecycle.on_answer(context, ticket, answer),
             Requester::Barrier => self.barriers.on_answer(context, ticket, answer),
             Requester::Leftovers => self.leftovers.on_answer(context, ticket, answer),
+            Requester::Record => self.record_changes.on_answer(context, ticket, &answer),
             Requester::View => self.views.on_answer(context, ticket, answer),
         }
         self.wake_tasks();
@@ -369,7 +381,7 @@ impl Driver {
         let Context { core, routing, metadata, .. } = &mut self.context;
         let has_metadata = metadata.own.node == core.me().id.0;
         if self.has_membership && has_metadata && (self.topology.is_known || routing.is_sharded()) {
-            core.set_cluster_settings(metadata.cluster_settings());
+            core.set_cluster_settings(metadata.cluster_settings(core.settings().replicas));
         }
     }
 

@@ -39,6 +39,8 @@ pub fn to_net_failure(failure: Failure) -> NetFailure {
         Failure::Unknown => NetFailure::unknown(FailureCode::Timeout, message),
         Failure::Superseded => NetFailure::unknown(FailureCode::Conflict, message),
         Failure::ReplyTooLarge => NetFailure::unknown(FailureCode::TooLarge, message),
-        Failure::NotHere => NetFailure::may_retry(FailureCode::NoLeader, message),
+        Failure::NotHere | Failure::StaleRights => {
+            NetFailure::may_retry(FailureCode::NoLeader, message)
+        }
     }
 }

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_apply::{Event, LostReplica, StageError};
-use kontiki_commands::{EventFlags, Execution, TxnId};
-use kontiki_kv::{Applied, ChangedKeys, KeyCounts, Limit};
+use kontiki_commands::command::settings::SettingValues;
+use kontiki_commands::{Execution, TxnId};
+use kontiki_kv::{Applied, ChangedKeys, KeyCounts};
 use kontiki_net::PeerEvent;
 use kontiki_net::proto::{NodeProfile, Resting};
 use kontiki_raft::SnapshotMeta;
@@ -131,9 +132,10 @@ pub enum Input {
     // The operator.
     /// A reload of `groups` or `replace-after`.
     Automation(AutomationSettings),
-    SetEventFlags(EventFlags),
-    /// A change of `maxmemory`.
-    SetLimit(Limit),
+    /// A reload of the cluster-wide settings in the node's configuration.
+    SettingFiles(SettingValues),
+    /// A `CONFIG SET` at cluster version 6.
+    SetGossipedSettings(SettingValues),
     ChangeRoster(NodeId, RosterChange),
     /// A request to bootstrap a controller. It resumes after a restart.
     EnableSharding,

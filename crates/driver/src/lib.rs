@@ -28,6 +28,7 @@ mod output;
 mod stage_request;
 mod startup;
 mod tasks;
+mod users;
 pub mod views;
 
 pub use clients::{ClientAction, ClientTables};
@@ -37,3 +38,4 @@ pub use input::{Call, Input};
 pub use output::{Completion, Exit, Notice, Output, ScriptBatch, ShutdownPhase};
 pub use stage_request::StageRequest;
 pub use startup::{RecoveredReplicas, RecoveredStorage, recover};
+pub use users::UserCache;

@@ -1,8 +1,8 @@
 //! Cluster metadata outside the Raft logs: each node's profile, and three cluster-wide registers.
 //!
-//! The registers hold the replication factor, the Sentinel master and the time of the last backup.
-//! They are last-writer-wins, and spread by anti-entropy. That is enough, because a stale value
-//! costs at most a needless replica move, reconnect or backup. It also keeps them out of the
+//! The registers hold the Sentinel master, the time of the last backup, and the replication factor at
+//! cluster version 6. They are last-writer-wins, and spread by anti-entropy. That is enough, because a
+//! stale value costs at most a needless reconnect, backup or replica move. It also keeps them out of the
 //! replicated state, and thus out of backups and the data format.
 //!
 //! The host keeps the metadata, since commands read and change it at once. The driver has a copy.
@@ -38,9 +38,9 @@ impl MetadataView {
         if id.0 == self.own.node { Some(&self.own) } else { self.peers.get(&id) }
     }
 
-    /// Returns the cluster's replication factor, if it is set.
-    pub fn replicas(&self) -> Option<usize> {
-        usize::try_from(value(self.own.replicas)).ok().filter(|replicas| *replicas > 0)
+    /// Returns the replication factor as 0.6.0 keeps it, if it was ever set.
+    pub(crate) fn gossiped_replicas(&self) -> Option<u64> {
+        self.own.replicas.filter(|it| *it != Register::default()).map(|it| it.value)
     }
 
     /// Records a peer's profile, and adopts those of its registers that are newer. Returns whether
@@ -101,12 +101,12 @@ impl MetadataView {
     }
 
     /// Returns the settings that placement depends on.
-    pub(crate) fn cluster_settings(&self) -> ClusterSettings {
+    pub(crate) fn cluster_settings(&self, replicas: Option<usize>) -> ClusterSettings {
         let nodes = self.peers.values().chain([&self.own]).map(|it| {
             let (incarnation, cluster_size) = (Incarnation(it.incarnation), it.cluster_size);
             (NodeId(it.node), NodeSettings { incarnation, zone: it.zone.clone(), cluster_size })
         });
-        ClusterSettings { nodes: nodes.collect_btree(), replicas: self.replicas() }
+        ClusterSettings { nodes: nodes.collect_btree(), replicas }
     }
 }
 

@@ -6,12 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_apply::scheduler::Work;
 use kontiki_apply::{LogRequest, LostReplica};
-use kontiki_kv::Limit;
 use kontiki_net::Failure;
 use kontiki_net::proto::{Register, Resting};
 use kontiki_raft::{ElectionEvent, Role};
 use kontiki_replica::membership::MembershipEvent;
-use kontiki_replica::{EventSetting, FrameError, Report, ScriptTrace, TimeClass};
+use kontiki_replica::{
+    EffectiveSettings, EventSetting, FrameError, Report, ScriptTrace, TimeClass,
+};
 use kontiki_routing::{Caller, ChangeFailure, Message, NodeInfo, Response, RoutingTable};
 use kontiki_shard::{Side, Stage};
 use kontiki_types::{Epoch, GroupId, LogTime, Member, NodeId, Term};
@@ -66,8 +67,8 @@ pub enum Notice {
     Election(GroupId, ElectionEvent),
     Membership(MembershipEvent),
     Migration(Report),
-    Limit(Limit),
-    /// A change of `notify-keyspace-events`, to be stored for the next start.
+    Settings(EffectiveSettings),
+    /// A change of `notify-keyspace-events` at cluster version 6, to be stored for the next start.
     Events(EventSetting),
     /// The messages sent to each peer, which cover `sequenced` messages of local clients. They are to
     /// be stored for the next start.

@@ -7,6 +7,7 @@ use kontiki_apply::{
     LostReplica, OpenOutcome, Opener, OpeningError, SpaceBudget, Stage, Transfers,
     bootstrap_groups, notes, open_log,
 };
+use kontiki_commands::command::record::ClusterRecord;
 use kontiki_raft::Config;
 use kontiki_replica::RecoveredReplica;
 use kontiki_replica::ownership::CONTROLLER;
@@ -39,6 +40,8 @@ pub struct RecoveredReplicas {
     /// The generation of each group that this directory has claimed to bootstrap.
     pub(crate) claims: BTreeMap<GroupId, u64>,
     pub(crate) configuration: Option<Arc<Configuration>>,
+    /// The newest of the replicas' cluster records.
+    pub(crate) record: Arc<ClusterRecord>,
     pub(crate) budget: SpaceBudget,
     pub(crate) free_bytes: u64,
 }
@@ -95,5 +98,7 @@ pub fn recover<E: Engine, D: Disk, Error: From<OpeningError> + From<SnapshotErro
     replicas.configuration = (stage.machines().get(CONTROLLER))
         .and_then(|machine| kontiki_apply::configuration(CONTROLLER, machine))
         .or(initial_configuration);
+    let records = stage.machines().iter().map(|(_, machine)| machine.record());
+    replicas.record = records.max_by_key(|record| record.version).cloned().unwrap_or_default();
     Ok(RecoveredStorage { log, snapshots, directory, stage, replicas })
 }

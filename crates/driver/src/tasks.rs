@@ -8,6 +8,7 @@ pub(crate) mod failover;
 pub(crate) mod leftovers;
 pub(crate) mod lifecycle;
 pub(crate) mod migration;
+pub(crate) mod record;
 pub(crate) mod shutdown;
 pub(crate) mod state_recovery;
 pub(crate) mod throttle;

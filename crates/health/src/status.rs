@@ -3,7 +3,7 @@
 use kontiki_net::proto::{self, InspectResponse, MembershipEntry};
 use kontiki_raft::PeerState;
 use kontiki_replica::membership::PlacementPlanner;
-use kontiki_replica::{Core, GroupStatus};
+use kontiki_replica::{Core, Disagreement, GroupStatus};
 use kontiki_routing::NodeInfo;
 use kontiki_types::{GroupId, NodeId};
 
@@ -18,6 +18,8 @@ pub struct StatusReport {
     pub without_state: Vec<GroupId>,
     /// The roster and the desired placements.
     pub planner: PlacementPlanner,
+    /// The cluster-wide settings on which the nodes' files differ.
+    pub disagreements: Vec<Disagreement>,
 }
 
 impl StatusReport {
@@ -28,6 +30,7 @@ impl StatusReport {
             groups: core.statuses(),
             without_state: core.withheld().collect(),
             planner: core.planner(),
+            disagreements: core.setting_disagreements(),
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kontiki_net::proto::{ClusterStatusResponse, InspectResponse};
 use kontiki_replica::Core;
+use kontiki_replica::Disagreement;
 use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::membership::PlacementPlanner;
 use kontiki_replica::ownership::CONTROLLER;
@@ -12,6 +13,7 @@ use kontiki_routing::{FIRST_GROUP, RoutingTable};
 use kontiki_types::{CollectBTree, NodeId, SLOTS};
 
 use crate::status::{StatusReport, inspect};
+use crate::text;
 use crate::verdict::{NodeReport, Survey};
 
 impl Survey {
@@ -78,6 +80,12 @@ impl Survey {
             }
         }
         self
+    }
+
+    /// Adds the cluster-wide settings on which the nodes' files differ.
+    #[must_use]
+    pub fn with_disagreements(self, disagreements: &[Disagreement]) -> Self {
+        Self { disagreements: disagreements.iter().map(text::disagreement).collect(), ..self }
     }
 
     /// Adds the polling node's view of the sick nodes.

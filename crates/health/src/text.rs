@@ -1,6 +1,7 @@
 //! The sentences of the health verdict.
 
 use kontiki_net::proto::{Condition, GroupHealth, HealthResponse, NodeHealth};
+use kontiki_replica::Disagreement;
 use kontiki_replica::health::Sickness;
 use kontiki_types::{NodeId, SLOTS};
 
@@ -126,6 +127,24 @@ pub(crate) fn outgrown_size(node: u64, size: u64) -> String {
     format!(
         "Set `cluster-size = {size}` on node {node}, and restart it. With its current value, it \
          could bootstrap a second store after losing its disk."
+    )
+}
+
+pub(crate) fn disagreement(it: &Disagreement) -> String {
+    let list = |nodes: &[NodeId]| {
+        let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+        format!("node{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
+    };
+    let known = it.nodes.iter().map(|(value, nodes)| match value {
+        Some(value) => format!("{} on {}", it.show(*value), list(nodes)),
+        None => format!("not set on {}", list(nodes)),
+    });
+    let unknown = (!it.unknown.is_empty()).then(|| format!("unknown on {}", list(&it.unknown)));
+    let values: Vec<String> = known.chain(unknown).collect();
+    format!(
+        "The nodes disagree on `{}`: {}. The store keeps its value until all have the same.",
+        it.setting.name(),
+        values.join("; ")
     )
 }
 

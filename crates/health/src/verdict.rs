@@ -69,6 +69,8 @@ pub struct Survey {
     pub(crate) reports: BTreeMap<u64, NodeReport>,
     /// The polling node's view of the sick nodes.
     pub(crate) health: Arc<ClusterHealth>,
+    /// The advice on the settings that differ between the nodes' files.
+    pub(crate) disagreements: Vec<String>,
     /// The descriptions of the automatic moves.
     pub(crate) progress: Vec<String>,
 }
@@ -111,6 +113,7 @@ impl Survey {
             .chain(recovery_advice(&groups))
             .chain(zone_advice(&nodes, &groups))
             .chain(self.size_advice())
+            .chain(self.disagreements.iter().cloned())
             .chain(self.progress.iter().cloned());
         let mut verdict = HealthResponse {
             summary,

@@ -131,7 +131,8 @@ fn proposal(number: u64, request: Vec<Vec<u8>>) -> Bytes {
     let client = ClientId { incarnation: Incarnation(1), boot: 1, connection: client };
     let (deadline, slot) = (LogTime(timestamp + 30_000), Slot::of(&args[1]));
     let command = command.into();
-    let request = WriteRequest { client, seq, low: seq, deadline, after: None, slot, command };
+    let request =
+        WriteRequest { client, seq, low: seq, deadline, precondition: None, slot, command };
     Proposal::write(LogTime(timestamp), request).to_bytes()
 }
 

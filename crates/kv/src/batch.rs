@@ -37,6 +37,7 @@ use crate::watched_keys::WatchedKeys;
 use crate::{MachineError, SlotOwnership, SlotState};
 use kontiki_commands::budget::SLOT_TABLE_STEPS;
 use kontiki_commands::command::import::IMPORT_TIME;
+use kontiki_commands::command::record::ClusterRecord;
 use kontiki_commands::command::txn::publish::{Publication, Publish};
 use kontiki_commands::command::txn::watch::ABSENT_VERSION;
 use kontiki_commands::key_usage::AccessTable;
@@ -671,6 +672,10 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         if self.tables.import.raise(epoch, self.overlay) {
             self.sweep.rewind();
         }
+    }
+
+    fn adopt_record(&mut self, record: &ClusterRecord) {
+        self.tables.record.adopt(record, self.overlay);
     }
 
     fn forget_scripts(&mut self) {

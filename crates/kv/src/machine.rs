@@ -14,6 +14,7 @@ mod invariants;
 mod offload;
 mod participant;
 mod progress;
+mod record;
 mod register;
 mod replicated;
 mod run;
@@ -603,6 +604,7 @@ impl<S: Store> Machine<S> {
             if let Some(payload) = payload {
                 let before = cfg!(debug_assertions).then(|| self.monotonic());
                 self.apply_entry(id.index, payload)?;
+                self.derive_record()?;
                 if let Some(before) = before {
                     self.check_invariants(*id, before);
                 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_commands::command::scripts::LOADED_BYTES_MAX;
 use kontiki_commands::key_usage::AccessTable;
 use kontiki_commands::sha1::sha1_hex;
-use kontiki_commands::{Access, Lookup, Meter, Record, Used};
+use kontiki_commands::{Access, Lookup, Meter, Record, RightsStamp, Used};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::Value;
@@ -180,6 +180,10 @@ impl<S: Store> Access for QueryView<'_, S> {
 
     fn import_epoch(&self) -> u64 {
         self.tables.import.get()
+    }
+
+    fn outdates(&self, rights: RightsStamp) -> bool {
+        self.tables.record.outdates(rights)
     }
 
     fn unique_micros(&self, earliest: u64) -> u64 {

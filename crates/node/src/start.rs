@@ -30,7 +30,7 @@ use tracing::warn;
 use crate::cluster::admin::AdminService;
 use crate::cluster::metadata_exchange::{self, MetadataService};
 use crate::cluster::peers_file::{self, Peers};
-use crate::cluster::{bootstrap, introduction, membership, metadata_notes};
+use crate::cluster::{bootstrap, introduction, membership, metadata_notes, setting_files};
 use crate::config::advertise::{Advertised, advertised_address};
 use crate::config::descriptors::Descriptors;
 use crate::config::listeners::{Addresses, HttpListeners, Listeners};
@@ -58,7 +58,7 @@ use crate::pipeline::{disk_full, persist, preallocator, script_threads};
 use crate::recorder::journal::EventKind;
 use crate::redis::listener;
 use crate::redis::session::ListenerKind;
-use crate::redis::{acl_refresh, loading, notify_setting};
+use crate::redis::{loading, notify_setting, release_0_6};
 use crate::runtime::clock;
 use crate::runtime::mailbox::{Inbox, inbox, mailbox};
 use crate::runtime::spawn::spawn_task;
@@ -230,7 +230,10 @@ impl Node {
             ..LogConfig::new(identity.incarnation)
         };
         let meter = engine.meter();
-        let key_events = notify_setting::initial(&directory, settings.notify_keyspace_events);
+        let key_events = notify_setting::initial(
+            &directory,
+            settings.notify_keyspace_events.unwrap_or_default(),
+        );
         let raft = |groups| {
             clock.end_stage("log");
             Config { log_cache_bytes: Some(log_cache(&settings, &budgets, groups)), ..raft }
@@ -354,7 +357,7 @@ impl Node {
             group,
             migrations: MigratorLimits::default(),
             automation,
-            limit: settings.limit,
+            files: setting_files::values(&settings, *management.replicas.borrow()),
             events: key_events,
             chunk_bytes: (settings.entry_bytes_max / 2).min(1 << 20),
             snapshot_rate: settings.snapshot_rate,
@@ -378,8 +381,10 @@ impl Node {
             MemoryGovernor::new(settings.memory_bytes, meter),
             clock.finish(&node.local.metrics.start, replay),
         );
-        let (changes, configured) =
-            (event_loop.event_setting.subscribe(), settings.notify_keyspace_events);
+        let (changes, configured) = (
+            event_loop.event_setting.subscribe(),
+            settings.notify_keyspace_events.unwrap_or_default(),
+        );
         spawn_task(notify_setting::persist(changes, configured, Arc::clone(&directory)));
         let states = event_loop.membership_state.subscribe();
         spawn_task(membership::persist(states, settings.dir.clone()));
@@ -419,7 +424,7 @@ impl Node {
             (cluster_tls, Port::Tls, true),
         ];
         let redis_ports = redis_ports.map(serve_redis);
-        spawn_task(acl_refresh::run(Arc::clone(&node.clients), stop_receiver.clone()));
+        spawn_task(release_0_6::run(Arc::clone(&node.clients), stop_receiver.clone()));
         spawn_task(certificates::watch(
             settings.live(),
             settings.peer_host(),
@@ -514,7 +519,8 @@ fn own_profile(
     management: &Management,
     sentinel: Option<String>,
 ) -> NodeProfile {
-    let [replicas, backup] = metadata_notes::initial(directory, *management.replicas.borrow());
+    let [replicas, backup] =
+        metadata_notes::initial(directory, management.replicas.borrow().unwrap_or(0) as u64);
     let identity = directory.identity();
     NodeProfile {
         cluster_id: identity.cluster,
@@ -559,6 +565,11 @@ fn spawn_management(
     spawn(Box::pin(metadata_notes::run(
         Arc::clone(&node.control),
         Arc::clone(directory),
+        replicas.borrow().unwrap_or(0) as u64,
+    )));
+    spawn(Box::pin(setting_files::feed_driver(
+        Arc::clone(&node.local),
+        settings.clone(),
         replicas,
     )));
     node.local

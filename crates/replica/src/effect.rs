@@ -1,20 +1,22 @@
 //! Effects: the outputs of the core, executed by its driver.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_commands::EventFlags;
 use kontiki_commands::command::Read;
+use kontiki_commands::command::record::ClusterRecord;
 use kontiki_commands::command::txn::legacy_v2::Unresolved;
 use kontiki_commands::table::CommandId;
-use kontiki_kv::Limit;
 use kontiki_raft::{ElectionEvent, Entries, Role, SnapshotMeta, WriteBatch};
 use kontiki_routing::{Caller, ChangeFailure, Message, NodeInfo, PendingRead, Response};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Member, NodeId, Term};
 
 use crate::change_feed::FeedOutput;
 use crate::membership::MembershipEvent;
+use crate::peer::EventSetting;
+use crate::record::EffectiveSettings;
 
 /// The time limit for the speculative execution of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -282,8 +284,17 @@ pub enum Effect {
     /// A snapshot or the replica's removal has skipped entries, whose keyspace notifications and
     /// invalidations were never sent.
     EntriesSkipped,
-    /// The `maxmemory` settings have changed.
-    Limit(Limit),
+    /// The node has a newer cluster record. Its users apply before the answers that follow.
+    Record(Arc<ClusterRecord>),
+    /// A peer has reported another version of the record, or other files.
+    RecordReported,
+    /// Copy the record to all groups, wait for the live peers to have it, and then answer the caller.
+    SpreadRecord {
+        /// The caller.
+        caller: Caller,
+    },
+    /// The cluster-wide settings have changed.
+    Settings(EffectiveSettings),
     /// The store has become full, or has room again. Subsequent speculative executions must see
     /// this through [`kontiki_commands::Base::is_full`].
     Full(bool),
@@ -299,8 +310,8 @@ pub enum Effect {
         /// The group.
         group: GroupId,
     },
-    /// The `notify-keyspace-events` setting has changed.
-    Events(EventFlags),
+    /// Store `notify-keyspace-events` as 0.6.0 does.
+    GossipedEvents(EventSetting),
     /// Pause background I/O briefly, because a migration's cutover is about to start.
     PauseIo,
     /// A node was removed from the cluster and is no longer alive. Nothing more will be sent to it.

@@ -33,6 +33,7 @@ pub mod ownership;
 mod peer;
 pub mod placement;
 mod pubsub;
+mod record;
 mod replicas;
 mod routed_request;
 mod routing;
@@ -51,4 +52,5 @@ pub use peer::{
     FrameError, Gossip, GroupUsage, Leaderships, LedGroup, LimitSetting, PEER_VERSION, PeerMessage,
     Published, Refusal,
 };
+pub use record::{Disagreement, EffectiveSettings, GossipedSettings};
 pub use txn::messages::{LockMessage, LockMessageKind};

@@ -19,11 +19,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_commands::EventFlags;
 use kontiki_routing::Message;
 use kontiki_types::{Instant, NodeId};
 
-use crate::peer::{BootId, EventSetting, Frames, Subject};
+use crate::peer::{BootId, Frames, Subject};
 
 /// Maximum bytes buffered for a peer whose first gossip has not arrived. On overflow the peer will
 /// detect a gap.
@@ -38,8 +37,6 @@ pub(crate) struct PubSub {
     /// This node's boot id.
     boot_id: BootId,
     channels: BTreeMap<NodeId, PeerChannel>,
-    /// The `notify-keyspace-events` setting. Last writer wins.
-    events: EventSetting,
 }
 
 #[derive(Debug, Default)]
@@ -83,7 +80,7 @@ impl Backlog {
 
 impl PubSub {
     pub(crate) fn new(boot_id: BootId) -> Self {
-        Self { boot_id, channels: BTreeMap::new(), events: EventSetting::default() }
+        Self { boot_id, channels: BTreeMap::new() }
     }
 
     /// Sends a message to a peer, or buffers it until the channel is open.
@@ -190,23 +187,5 @@ impl PubSub {
         let is_new = channel.received < number;
         channel.received = channel.received.max(number);
         is_new
-    }
-
-    pub(crate) fn events(&self) -> EventSetting {
-        self.events
-    }
-
-    /// Changes `notify-keyspace-events`, under a new version.
-    pub(crate) fn set_events(&mut self, flags: EventFlags) {
-        self.events = EventSetting { version: self.events.version + 1, flags };
-    }
-
-    /// Adopts a `notify-keyspace-events` setting if it is newer. Returns whether it was.
-    pub(crate) fn adopt_events(&mut self, setting: EventSetting) -> bool {
-        let is_newer = self.events < setting;
-        if is_newer {
-            self.events = setting;
-        }
-        is_newer
     }
 }

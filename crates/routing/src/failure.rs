@@ -1,5 +1,7 @@
 //! Request failures, and their consequences for the caller.
 
+use kontiki_commands::write_request::STALE_RIGHTS_LINE;
+
 /// The reason why a request failed without a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
@@ -23,11 +25,13 @@ pub enum Failure {
     ReplyTooLarge,
     /// The addressed group does not serve the slot. The request had no effect.
     NotHere,
+    /// The user's rights have changed since the gateway checked them. The write had no effect.
+    StaleRights,
 }
 
 impl Failure {
     /// All failures, indexed by their code in the peer protocol.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Unavailable,
         Self::Overloaded,
         Self::StorageFull,
@@ -38,6 +42,7 @@ impl Failure {
         Self::ReplyTooLarge,
         Self::NotHere,
         Self::OutOfMemory,
+        Self::StaleRights,
     ];
 
     /// Returns whether the request definitely had no effect, and never will.
@@ -88,6 +93,7 @@ impl Failure {
                 "ERR the reply is larger than nodes pass to each other; the command was carried \
                  out, ask a node with a replica of the group, or for less at once"
             }
+            Self::StaleRights => STALE_RIGHTS_LINE,
             Self::NotHere => {
                 "TRYAGAIN the group does not serve the slot; nothing was read or written, try again"
             }

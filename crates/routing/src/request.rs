@@ -139,7 +139,8 @@ impl SessionWrite {
         now: LogTime,
     ) -> Self {
         let (deadline, command) = (LogTime(now.0.saturating_add(RETENTION_MILLIS)), Bytes::new());
-        let request = WriteRequest { client, seq, low, deadline, after: None, slot, command };
+        let request =
+            WriteRequest { client, seq, low, deadline, precondition: None, slot, command };
         Self { client, seq, proposal: Proposal::encode_write_in_place(request, encoded) }
     }
 }

@@ -119,7 +119,7 @@ fn request() -> kontiki_commands::WriteRequest {
         seq: kontiki_types::Seq(1),
         low: kontiki_types::Seq(1),
         deadline: LogTime(9),
-        after: None,
+        precondition: None,
         slot: Default::default(),
         command: Bytes::new(),
     }

@@ -37,6 +37,12 @@ pub trait ClientRegistry {
     fn set_pause(&self, pause: Option<Pause>) {
         let _ = pause;
     }
+
+    /// Returns whether every connection [is settled](crate::Connection::is_settled) as far as the
+    /// commands that it had accepted before the last pause. The host polls the cluster view once so.
+    fn is_pause_in_effect(&self) -> bool {
+        true
+    }
 }
 
 /// The attributes of a connection that `CLIENT LIST` reports.

@@ -7,6 +7,7 @@
 //! - **`CLIENT` commands are broadcast** as a *call*, which ends once every reachable peer has
 //!   responded. A call without commands is a *barrier*: afterwards, the node and its reachable
 //!   peers have each other's earlier counts.
+//!   A node responds to a pause only once the commands that it has accepted are answered.
 //! - **Messages skip nodes without subscribers**, under a lease on their subscriptions.
 //! - **Invalidations are relayed** to `REDIRECT` targets on other nodes.
 //!
@@ -114,6 +115,8 @@ struct PeerView {
     remote_targets: BTreeSet<u64>,
     /// The local connections that the peer's connections redirect to.
     local_targets: BTreeSet<u64>,
+    /// The responses that wait for a pause to be in effect.
+    pausing: Vec<StreamItem>,
 }
 
 #[derive(Debug)]
@@ -125,6 +128,8 @@ struct PeerCall {
     awaited: BTreeSet<NodeId>,
     /// The deadline, once the request is sent.
     deadline: Option<Instant>,
+    /// Whether the call waits for a pause to be in effect on this node.
+    is_pausing: bool,
     has_ended: bool,
 }
 
@@ -136,6 +141,8 @@ pub(crate) enum CallStatus {
     Done(Vec<(ClientCommand, CommandOutcome)>),
     /// This peer is reachable, but the request or its response was lost.
     TimedOut(NodeId),
+    /// Commands from before a pause are still unanswered on this node.
+    NotPaused,
 }
 
 // The driver's interface.
@@ -183,6 +190,7 @@ impl ClusterView {
                 granted: GrantedLease::inherited(self.time),
                 remote_targets: BTreeSet::new(),
                 local_targets: BTreeSet::new(),
+                pausing: Vec::new(),
             });
         }
     }
@@ -299,6 +307,21 @@ impl ClusterView {
         std::mem::take(&mut self.output)
     }
 
+    /// Completes the pauses if they are in effect. Call it before [`ClusterView::poll`].
+    pub fn finish_pauses(&mut self, registry: &dyn ClientRegistry) {
+        let is_pausing = self.peers.values().any(|peer| !peer.pausing.is_empty())
+            || self.calls.values().any(|call| call.is_pausing);
+        if is_pausing && registry.is_pause_in_effect() {
+            self.calls
+                .values_mut()
+                .filter(|call| !call.has_ended)
+                .for_each(|call| call.is_pausing = false);
+            for peer in self.peers.values_mut() {
+                peer.pausing.drain(..).for_each(|response| peer.sender.push(&response));
+            }
+        }
+    }
+
     /// Returns whether a connection has left work for [`ClusterView::poll`].
     pub fn needs_poll(&self) -> bool {
         self.needs_poll
@@ -382,10 +405,15 @@ impl ClusterView {
                     peer.sender.push(&request);
                     call.awaited.insert(node);
                 }
-                self.time + if call.commands.is_empty() { BARRIER_TIMEOUT } else { CALL_TIMEOUT }
+                self.time
+                    + if call.commands.is_empty() && !call.is_pausing {
+                        BARRIER_TIMEOUT
+                    } else {
+                        CALL_TIMEOUT
+                    }
             });
             call.awaited.retain(|node| self.peers.get(node).is_some_and(PeerView::is_reachable));
-            call.has_ended = call.awaited.is_empty() || deadline <= self.time;
+            call.has_ended = call.awaited.is_empty() && !call.is_pausing || deadline <= self.time;
             if call.has_ended && id.0 != INTERNAL {
                 self.output.woken.push(id.0);
             }
@@ -410,14 +438,29 @@ impl ClusterView {
         if self.polled_at.is_some() && !self.peers.values().any(PeerView::is_reachable) {
             return None;
         }
+        Some(self.add_call(connection, commands, false))
+    }
+
+    /// Starts a call that also waits until the pause that this node has just begun is in effect.
+    pub(crate) fn start_pause(&mut self, connection: u64, commands: Vec<ClientCommand>) -> CallId {
+        self.add_call(connection, commands, true)
+    }
+
+    fn add_call(
+        &mut self,
+        connection: u64,
+        commands: Vec<ClientCommand>,
+        is_pausing: bool,
+    ) -> CallId {
         self.last_call = self.last_call.wrapping_add(1);
         let id = (connection, self.last_call);
         let outcomes = vec![CommandOutcome::default(); commands.len()];
         let awaited = BTreeSet::new();
-        let call = PeerCall { commands, outcomes, awaited, deadline: None, has_ended: false };
+        let call =
+            PeerCall { commands, outcomes, awaited, deadline: None, is_pausing, has_ended: false };
         self.calls.insert(id, call);
         self.needs_poll = true;
-        Some(id)
+        id
     }
 
     /// Returns whether a connection may add subscriptions before the next poll. If not, it is woken
@@ -439,10 +482,12 @@ impl ClusterView {
         if self.calls.get(&id).is_some_and(|call| !call.has_ended) {
             return CallStatus::Pending;
         }
-        let call = self.calls.remove(&id).filter(|call| !call.commands.is_empty());
+        let call =
+            self.calls.remove(&id).filter(|call| !call.commands.is_empty() || call.is_pausing);
         let Some(call) = call else { return CallStatus::Done(Vec::new()) };
         match call.awaited.first() {
             Some(&node) => CallStatus::TimedOut(node),
+            None if call.is_pausing => CallStatus::NotPaused,
             None => CallStatus::Done(call.commands.into_iter().zip(call.outcomes).collect()),
         }
     }
@@ -535,7 +580,11 @@ impl PeerView {
             outcomes.push(outcome);
         }
         self.local_targets.extend(found_targets(commands, &outcomes));
-        self.sender.push(&StreamItem::Response { call, outcomes });
+        let response = StreamItem::Response { call, outcomes };
+        match commands.iter().any(ClientCommand::is_pause) {
+            true => self.pausing.push(response),
+            false => self.sender.push(&response),
+        }
     }
 
     fn mark_unreachable(&mut self, output: &mut ViewOutput) {

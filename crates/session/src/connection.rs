@@ -29,10 +29,12 @@ mod pubsub;
 mod queue;
 mod redis;
 mod reply;
+mod rights;
 mod side_effects;
 mod step;
 
 use bytes::{Bytes, BytesMut};
+use kontiki_commands::command::settings::SettingValues;
 use kontiki_commands::table::CommandId;
 use kontiki_routing::{Coordination, Request, Response, RoutingTable};
 use kontiki_types::{ClientId, Instant};
@@ -59,6 +61,7 @@ use queue::item::{CommandState, QueueItem};
 use redis::sync::SyncState;
 use reply::errors::error;
 use side_effects::INVALIDATE_ALL;
+use step::Continuation;
 
 pub use client::COMPATIBLE_WITH;
 pub use multi::queue_budget::QueueBudget;
@@ -105,6 +108,8 @@ pub struct Connection {
     /// The audit records of the open transaction.
     queued_audits: Vec<Vec<Bytes>>,
     sync: SyncState,
+    /// The cluster-wide settings of an `EXEC` that has just committed, which are yet to be written.
+    exec_settings: Option<SettingValues>,
     /// The ticket of the last command that publishes or subscribes once it is first in the queue.
     last_deferred: Option<u64>,
     probe_policy: ProbePolicy,
@@ -137,6 +142,7 @@ impl Connection {
             accounting: Accounting::default(),
             queued_audits: Vec::new(),
             sync: SyncState::default(),
+            exec_settings: None,
             last_deferred: None,
             probe_policy: ProbePolicy::default(),
             has_input_ended: false,
@@ -278,6 +284,27 @@ impl Connection {
         self.queue.is_idle() && !self.awaits_peers()
     }
 
+    /// Returns a mark for [`Connection::is_settled`], which stands for the commands accepted so far.
+    pub fn mark(&self) -> u64 {
+        self.queue.next_ticket()
+    }
+
+    /// Returns whether no command before a mark can still change data, unless it is blocked now.
+    pub fn is_settled(&self, mark: u64) -> bool {
+        let mut earlier = self.queue.iter().take_while(|item| item.ticket < mark);
+        earlier.all(|item| !item.state.is_in_progress())
+    }
+
+    /// Returns whether the answer with this ticket must follow the pushes that have arrived with it.
+    pub fn follows_pushes(&self, ticket: u64) -> bool {
+        let Some(QueueItem { ticket: first, state: CommandState::Local(_, then), .. }) =
+            self.queue.back()
+        else {
+            return false;
+        };
+        *first == ticket && matches!(then.as_deref(), Some(Continuation::Ping(_)))
+    }
+
     /// Returns an upper bound on the accepted commands that have no reply yet.
     pub fn unanswered(&self) -> usize {
         if self.is_idle() { 0 } else { self.queue.len() + 1 }
@@ -373,6 +400,9 @@ impl Connection {
     fn advance(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
         while !self.backlogs.is_corked {
             self.start_runs(host, requests);
+            while self.exec_settings.is_some() {
+                self.write_exec_settings(host, requests);
+            }
             let Some(args) = self.barrier.take_if(|_| self.queue.is_empty()) else { return };
             self.dispatch(&args, host, requests);
         }

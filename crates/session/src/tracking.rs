@@ -121,6 +121,11 @@ impl Tracking {
             .collect()
     }
 
+    /// Returns whether a local connection redirects its invalidations to this one.
+    pub(crate) fn is_target(&self, connection: u64) -> bool {
+        self.clients.values().any(|client| client.options.redirect == connection)
+    }
+
     /// Returns whether a connection's `REDIRECT` target has closed.
     pub fn is_broken(&self, connection: u64) -> bool {
         self.clients.get(&connection).is_some_and(|client| client.is_broken)

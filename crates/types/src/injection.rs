@@ -280,6 +280,8 @@ injected_bugs! {
         "A `BCAST` client gets no invalidations for groups without a replica on its node.";
     SubscriberSkipped "subscriber-skipped"
         "A subscription is confirmed while a publisher's node may still skip the subscriber's.";
+    LateRevocation "late-revocation"
+        "A group executes writes that a gateway has checked against revoked rights.";
     ScriptAtOldVersion "script-at-old-version"
         "A leader executes scripts before it has applied its group's upgrade.";
     ProbeWithoutReadRound "probe-without-read-round"

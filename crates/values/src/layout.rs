@@ -48,6 +48,11 @@ pub const REGISTER: [u8; 1] = [0x4c];
 const WATCH_MARKERS: u8 = 0x4d;
 /// The key of the group's import epoch, if the store has ever followed a Redis server.
 pub const IMPORT_EPOCH: [u8; 1] = [0x4e];
+/// The name of the system key that stores the cluster-wide settings.
+pub const SETTINGS_NAME: &[u8] = b"\xffdb\xfe\xfd\x10{users}settings";
+
+/// The key of the group's copy of the cluster record, if it has one.
+pub const CLUSTER_RECORD: [u8; 1] = [0x4f];
 
 /// The format version of row values, independent of the cluster version.
 pub const FORMAT: u8 = 1;
@@ -268,9 +273,9 @@ pub fn migration_tables() -> Bounds {
 }
 
 /// Returns the range of the auxiliary tables, which snapshots copy verbatim: migrations, scripts,
-/// transactions, the checkpoint, the register and watch markers.
+/// transactions, the checkpoint, the register, watch markers and the cluster record.
 pub fn auxiliary_tables() -> Bounds {
-    (vec![STAGED], vec![IMPORT_EPOCH[0] + 1])
+    (vec![STAGED], vec![CLUSTER_RECORD[0] + 1])
 }
 
 /// Returns the key of a watch marker, given the hash of the watched key.

@@ -136,4 +136,8 @@ rules! {
         /// Refreshing a consumer keeps the version of its stream.
         unversioned_refresh,
     }
+    SEVENTH {
+        /// The group that owns the users' and the settings' keys derives the cluster record from them.
+        cluster_record,
+    }
 }

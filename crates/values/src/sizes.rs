@@ -17,6 +17,10 @@ pub const OVERHEAD: usize = 48;
 
 /// Returns the size of a key with this row, including the pages of a large collection.
 pub fn key_size(key: &[u8], row: &Row) -> Result<u64, BadBytes> {
+    // Setting a limit must not use up part of it.
+    if key == layout::SETTINGS_NAME {
+        return Ok(0);
+    }
     let header = row.header()?;
     let has_pages = header.location.is_some();
     let value = match row {

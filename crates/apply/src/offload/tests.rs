@@ -22,7 +22,7 @@ fn prepare() -> Body {
     let mut command = Vec::new();
     Write::from(step).encode(&mut command);
     let command = command.into();
-    Body::Write(WriteRequest { client, seq, low: seq, deadline, after: None, slot, command })
+    Body::Write(WriteRequest { client, seq, low: seq, deadline, precondition: None, slot, command })
 }
 
 /// A restarted leader replays both in one batch. It schedules no recovery while it believes the

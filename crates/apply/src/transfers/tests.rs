@@ -37,7 +37,8 @@ fn set(machine: &mut Machine<MemoryStore>, index: u64) {
     let (mut command, seq, slot) = (Vec::new(), Seq(index), Slot::of(&key));
     write.encode(&mut command);
     let (client, deadline, command) = (ClientId::default(), LogTime(100), command.into());
-    let request = WriteRequest { client, seq, low: seq, deadline, after: None, slot, command };
+    let request =
+        WriteRequest { client, seq, low: seq, deadline, precondition: None, slot, command };
     let entry = Proposal::write(LogTime(1), request).to_bytes();
     machine.apply(&[(LogId::new(Term(1), Index(index)), Some(entry))]).unwrap();
 }

@@ -17,7 +17,7 @@ use tracing::warn;
 use super::choice::{self, BackupCandidate, BackupChoice, Contents};
 use super::file::{BackupHeader, BackupSummary, EXTENSION, SPLIT_WARNING};
 use super::location::{ListedFile, Location};
-use super::restore::{BackupSource, Verified};
+use super::restore::{BackupSettings, BackupSource, Verified, is_loaded};
 use crate::loader::{BulkLoader, Evicted, EvictionWatch, runtime};
 
 /// The most system keys in a backup: the permanent ones, and the state of a live import.
@@ -217,8 +217,9 @@ fn inspect(directory: &Location, name: &OsStr) -> Result<BackupCandidate> {
     let (keys, contents) = if keys > SYSTEM_KEYS_MAX {
         (keys, Contents::Keys)
     } else {
-        match verify(&backup)?.user_keys {
-            0 if keys == 0 => (0, Contents::Nothing),
+        let Verified { user_keys, system_keys, .. } = verify(&backup)?;
+        match user_keys {
+            0 if system_keys.is_empty() => (0, Contents::Nothing),
             0 => (0, Contents::SystemKeys),
             keys => (keys, Contents::Keys),
         }
@@ -269,7 +270,7 @@ fn restore(id: &str, addresses: &[String], options: Options, allow_partial: bool
     let location = Location::parse(name_in_id(id).unwrap_or_else(|| id.into()).as_ref())?;
     let source = BackupSource::new(location.clone(), true)?;
     // Only a first pass tells which row of a large value is its last.
-    let Verified { part_counts, .. } = source.verify().context(HINT)?;
+    let verified = source.verify().context(HINT)?;
     let (mut reader, header) = source.open().context(HINT)?;
     ensure!(backup_id(&location, &header) == id, "{location} was replaced, but {HINT}");
     if header.may_split {
@@ -291,11 +292,13 @@ fn restore(id: &str, addresses: &[String], options: Options, allow_partial: bool
         let evictions = EvictionWatch::start(&client, allow_partial, ALLOW_PARTIAL).await?;
         let hint = "the backup was only partly restored";
         let mut loader = BulkLoader::replacing(client.clone(), hint);
-        while let Some(rows) = reader.next_rows()? {
-            loader.add_interleaved(rows, &part_counts).await?;
+        while let Some(mut rows) = reader.next_rows()? {
+            rows.retain(is_loaded);
+            loader.add_interleaved(rows, &verified.part_counts).await?;
         }
         loader.finish().await?;
         evictions.check().await?;
+        verified.finish_restore(&client, BackupSettings::Adopt).await?;
         let lineage = header.restored_lineage(now_ms());
         client.merge_lineage(&lineage).await.map(drop).map_err(client_error)
     })

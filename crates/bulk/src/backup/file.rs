@@ -5,12 +5,14 @@
 //!   are detected.
 //! - The end frame holds the total key count, so truncation is detected even at a frame boundary.
 
+use std::borrow::Cow;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use crc32c::Crc32cReader;
 use kontiki_client::{AnyRow, Lineage, Row};
+use kontiki_commands::command::SETTINGS_KEY;
 use kontiki_types::ByteReader;
 use tempfile::SpooledData;
 
@@ -97,21 +99,37 @@ impl BackupSummary {
     }
 }
 
-/// Key and byte counts of a backup.
+/// The prefix of the settings' value. 0.6.0 restores their row like any key, and they must not come
+/// into effect when that store is upgraded.
+pub(super) const SETTINGS_MARK: &[u8] = &[0];
+
+/// Key and byte counts of a backup. Every store has settings, so they count only in the end frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct BackupTotals {
     pub(super) keys: u64,
     /// Total size of keys and values.
     pub(super) bytes: u64,
+    /// The size of the settings' row, if there is one.
+    settings_bytes: Option<u64>,
 }
 
 impl BackupTotals {
     pub(super) fn count(&mut self, rows: &[AnyRow]) {
-        self.keys += rows.iter().filter(|row| !row.is_later_part()).count() as u64;
-        self.bytes += rows
-            .iter()
-            .map(|AnyRow { row, .. }| (row.key.len() + row.value.len()) as u64)
-            .sum::<u64>();
+        for it in rows {
+            let bytes = (it.row.key.len() + it.row.value.len()) as u64;
+            if it.row.key == SETTINGS_KEY {
+                self.settings_bytes = Some(bytes);
+            } else {
+                self.keys += u64::from(!it.is_later_part());
+                self.bytes += bytes;
+            }
+        }
+    }
+
+    /// Returns the numbers of keys and bytes in the end frame.
+    fn of_all_rows(self) -> [u64; 2] {
+        let settings_keys = u64::from(self.settings_bytes.is_some());
+        [self.keys + settings_keys, self.bytes + self.settings_bytes.unwrap_or(0)]
     }
 }
 
@@ -147,7 +165,12 @@ impl<W: Write> BackupWriter<W> {
     }
 
     pub(super) fn write_rows(&mut self, rows: &[AnyRow]) -> io::Result<()> {
-        let mut raw = Vec::new();
+        let mut rows = Cow::Borrowed(rows);
+        if let Some(at) = rows.iter().position(|it| it.row.key == SETTINGS_KEY) {
+            let value = &mut rows.to_mut()[at].row.value;
+            *value = [SETTINGS_MARK, value].concat().into();
+        }
+        let (rows, mut raw) = (&rows[..], Vec::new());
         let are_strings = rows.iter().all(|row| row.kind == 0);
         for AnyRow { row: Row { key, value, expires_at_ms }, kind } in rows {
             if !are_strings {
@@ -166,8 +189,7 @@ impl<W: Write> BackupWriter<W> {
 
     /// Writes the end frame and flushes. The caller must sync the file.
     pub(super) fn finish(mut self) -> io::Result<(W, BackupTotals)> {
-        let mut body = self.totals.keys.to_le_bytes().to_vec();
-        body.extend_from_slice(&self.totals.bytes.to_le_bytes());
+        let body = self.totals.of_all_rows().map(u64::to_le_bytes).concat();
         self.write_frame(END, &body)?;
         self.file.flush()?;
         Ok((self.file, self.totals))
@@ -259,9 +281,8 @@ impl<R: Read> BackupReader<R> {
             }
             (END, body) => {
                 let mut cursor = ByteReader::new(&body);
-                let totals = (cursor.u64_le(), cursor.u64_le());
-                if totals != (Some(self.totals.keys), Some(self.totals.bytes)) || !cursor.is_empty()
-                {
+                let totals = [cursor.u64_le(), cursor.u64_le()];
+                if totals != self.totals.of_all_rows().map(Some) || !cursor.is_empty() {
                     return Err(corrupt("has totals that do not match the contents"));
                 }
                 let mut more = [0];
@@ -399,7 +420,7 @@ mod tests {
             writer.write_rows(&page).unwrap();
         }
         let (file, totals) = writer.finish().unwrap();
-        assert_eq!(totals, BackupTotals { keys: 4, bytes: 5010 });
+        assert_eq!((totals.keys, totals.bytes), (4, 5010));
         file
     }
 

@@ -37,7 +37,7 @@ pub use bootstrap::BootstrapSource;
 pub use export::export;
 pub use list::list;
 pub use location::{sync_parent, with_suffix};
-pub use restore::Backup;
+pub use restore::{Backup, BackupSettings};
 pub use salvage::recover_with_loss;
 pub use undelete::Undelete;
 
@@ -52,7 +52,7 @@ pub fn backup(connector: &Connector, file: &Path, force: bool) -> Result<()> {
         let output = location.create().with_context(|| format!("cannot write {location}"))?;
         let (header, views) = open_snapshot(&client).await?;
         protect_existing(&location, &views).await?;
-        let (output, BackupTotals { keys, bytes }) =
+        let (output, BackupTotals { keys, bytes, .. }) =
             write_backup(&header, &views, output, &location).await?;
         publish(output, &location, &views).await?;
         let groups = header.groups.len();

@@ -11,18 +11,27 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Client, Lineage};
-use kontiki_commands::command::SYSTEM_KEYS;
+use kontiki_commands::command::{SETTINGS_KEY, SYSTEM_KEYS};
 use kontiki_terminal::calendar::{format_utc, now_ms};
 use kontiki_terminal::progress::{print_stderr, show_progress};
 use kontiki_terminal::{Connector, client_error};
 use kontiki_types::{SYSTEM_DATABASE, split_key};
 
-use super::file::{BackupHeader, BackupReader, BackupTotals, SPLIT_WARNING};
+use super::file::{BackupHeader, BackupReader, BackupTotals, SETTINGS_MARK, SPLIT_WARNING};
 use super::location::Location;
 use crate::contents;
 use crate::loader::{
     ALLOW_PARTIAL, BulkLoader, EvictionWatch, LargeString, Overwrite, PartCounts, runtime,
 };
+
+/// What a restore does with the backup's cluster-wide settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupSettings {
+    /// The store is new, and takes those that its configuration leaves unset.
+    Adopt,
+    /// The store keeps its own.
+    Ignore,
+}
 
 /// A verified backup.
 pub struct Backup {
@@ -56,10 +65,11 @@ impl Backup {
     pub fn restore(
         &self,
         connector: &Connector,
+        settings: BackupSettings,
         overwrite: Overwrite,
         allow_partial: bool,
     ) -> Result<String> {
-        runtime()?.block_on(restore_into_store(self, connector, overwrite, allow_partial))
+        runtime()?.block_on(restore_into_store(self, connector, settings, overwrite, allow_partial))
     }
 
     fn verify(source: BackupSource) -> Result<Self> {
@@ -84,10 +94,30 @@ pub(super) struct Verified {
     totals: BackupTotals,
     /// The number of keys besides the system keys, which hold users and function libraries.
     pub(super) user_keys: u64,
-    /// The [`SYSTEM_KEYS`] that the backup has.
-    system_keys: BTreeSet<&'static Bytes>,
+    /// The [`SYSTEM_KEYS`] that the backup has, besides the settings.
+    pub(super) system_keys: BTreeSet<&'static Bytes>,
+    /// The value of the settings' key, which is not loaded like the others.
+    settings: Bytes,
     largest_string: Option<LargeString>,
     pub(super) part_counts: PartCounts,
+}
+
+impl Verified {
+    /// Ends a restore, by raising the store's key versions and applying the backup's settings.
+    pub(super) async fn finish_restore(&self, client: &Client, mode: BackupSettings) -> Result<()> {
+        let finished = client.finish_restore(self.settings.clone(), mode == BackupSettings::Adopt);
+        if !finished.await.map_err(client_error)? {
+            print_stderr(format_args!(
+                "warning: the store is not upgraded from 0.6.0 yet, so key versions start over"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a restore loads the row as a key.
+pub(super) fn is_loaded(row: &AnyRow) -> bool {
+    row.row.key != SETTINGS_KEY
 }
 
 impl BackupSource {
@@ -111,11 +141,15 @@ impl BackupSource {
     pub(super) fn verify(&self) -> Result<Verified> {
         let ((mut reader, header), mut largest_string) = (self.open()?, None);
         let (mut user_keys, mut part_counts) = (0, PartCounts::new());
-        let mut system_keys = BTreeSet::new();
+        let (mut system_keys, mut settings) = (BTreeSet::new(), Bytes::new());
         while let Some(rows) = reader.next_rows().with_context(|| self.unusable())? {
             let keys = rows.iter().filter(|it| !it.is_later_part()).map(|it| &it.row.key);
             user_keys += keys.filter(|key| split_key(key).0 != SYSTEM_DATABASE).count() as u64;
             system_keys.extend(rows.iter().filter_map(system_key));
+            if let Some(it) = rows.iter().find(|it| !is_loaded(it)) {
+                settings =
+                    it.row.value.strip_prefix(SETTINGS_MARK).unwrap_or_default().to_vec().into();
+            }
             for part in rows.iter().filter(|it| it.is_later_part()) {
                 *part_counts.entry(Bytes::copy_from_slice(&part.row.key)).or_insert(1) += 1;
             }
@@ -123,7 +157,15 @@ impl BackupSource {
             largest_string = strings.chain(largest_string).max_by_key(LargeString::entry_bytes);
         }
         let totals = reader.totals();
-        Ok(Verified { header, totals, user_keys, system_keys, largest_string, part_counts })
+        Ok(Verified {
+            header,
+            totals,
+            user_keys,
+            system_keys,
+            settings,
+            largest_string,
+            part_counts,
+        })
     }
 
     pub(super) fn open(&self) -> Result<(BackupReader<impl Read>, BackupHeader)> {
@@ -145,6 +187,7 @@ impl BackupSource {
 async fn restore_into_store(
     Backup { source, verified }: &Backup,
     connector: &Connector,
+    settings: BackupSettings,
     overwrite: Overwrite,
     allow_partial: bool,
 ) -> Result<String> {
@@ -163,13 +206,14 @@ async fn restore_into_store(
     let evictions = EvictionWatch::start(&client, allow_partial, ALLOW_PARTIAL).await?;
     let ((mut reader, _), mut restored) = (source.open()?, BackupTotals::default());
     while let Some(mut rows) = reader.next_rows()? {
-        rows.retain(|row| !kept.contains(&row.row.key));
+        rows.retain(|row| is_loaded(row) && !kept.contains(&row.row.key));
         restored.count(&rows);
         let written = loader.add_interleaved(rows, &verified.part_counts).await?;
         show_progress(format_args!("{written} of {} keys", verified.totals.keys));
     }
     loader.finish().await?;
     evictions.check().await?;
+    verified.finish_restore(&client, settings).await?;
     for key in kept {
         let name = String::from_utf8_lossy(split_key(key).1);
         println!("the store keeps its {name}; --replace restores those of the backup");
@@ -210,9 +254,9 @@ async fn system_keys_to_keep(
 }
 
 fn system_key(row: &AnyRow) -> Option<&'static Bytes> {
-    SYSTEM_KEYS.into_iter().find(|key| **key == row.row.key)
+    SYSTEM_KEYS.into_iter().find(|key| **key == row.row.key && is_loaded(row))
 }
 
-fn describe_size(BackupTotals { keys, bytes }: BackupTotals) -> String {
+fn describe_size(BackupTotals { keys, bytes, .. }: BackupTotals) -> String {
     format!("{keys} keys, {bytes} bytes")
 }

@@ -26,7 +26,7 @@ pub fn recover_with_loss(directories: &[PathBuf], file: &Path) -> Result<()> {
         .with_context(|| format!("cannot create {}", scratch.display()))?;
     let result = recover(directories, file, &scratch);
     let _ = fs::remove_dir_all(&scratch);
-    let BackupTotals { keys, bytes } = result?;
+    let BackupTotals { keys, bytes, .. } = result?;
     println!("{keys} keys, {bytes} bytes: {}", file.escaped());
     println!(
         "hint: `kontiki restore {}` loads it into a new store; never start an old directory again, \

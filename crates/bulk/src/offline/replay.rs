@@ -95,7 +95,7 @@ impl<S: Store> ReplayedGroup<S> {
             seq: Seq(id.index.0),
             low: Seq(id.index.0),
             deadline: self.machine.log_time(),
-            after: None,
+            precondition: None,
             slot: write.home_slot(),
             command: command.into(),
         };

@@ -44,7 +44,7 @@ fn proposal(seq: u64, write: &Write) -> Bytes {
         seq: Seq(seq),
         low: Seq(1),
         deadline: DEADLINE,
-        after: None,
+        precondition: None,
         slot: write.home_slot(),
         command: command.into(),
     };

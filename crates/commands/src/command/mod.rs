@@ -15,6 +15,7 @@
 //! | `slot_ranges`, `txn` | per-group parts of keyspace commands; two-phase commit steps |
 //! | `generic`, `types`, `scripting` | the commands |
 //! | `run`, `probe`, `staging` | a pipeline's commands as one request; a write as a read; staged loading of large values |
+//! | `settings`, `record` | the cluster-wide settings, and the record that holds them with the users |
 //! | `table` | lookup by name and by log tag, and parsing |
 //! | `server` | node-local commands, and ACL users, whose rules name table entries |
 //! | `dispatch` | execution, log encoding and properties of any [`Parsed`] command |
@@ -48,9 +49,11 @@ pub mod glob;
 pub mod import;
 pub(crate) mod numeric;
 pub mod probe;
+pub mod record;
 pub mod run;
 pub mod scripting;
 pub(crate) mod server;
+pub mod settings;
 pub(crate) mod slot_ranges;
 pub mod staging;
 pub mod table;
@@ -70,7 +73,7 @@ pub use dispatch::log_format::CommandList;
 pub use dispatch::queue_use::QueueUse;
 pub use framework::blocking::Blocking;
 pub use framework::error::{unknown, wrong_arity, wrong_subcommand};
-pub use framework::system_keys::SYSTEM_KEYS;
+pub use framework::system_keys::{SETTINGS_KEY, SYSTEM_KEYS};
 pub use framework::traits::{
     Command, Cost, FEW, Gather, LARGE, ReadCommand, Shared, Spread, WriteCommand,
 };
@@ -82,7 +85,7 @@ pub use numeric::text::{format_double, format_double_at, format_f64};
 pub use scripting::{functions, no_writes, scripts};
 pub use server::connection::wait_reply;
 pub use server::users;
-pub use slot_ranges::SlotRanges;
+pub use slot_ranges::{SlotRanges, parse_ranges};
 pub use table::{blocking, parse, parse_in};
 pub use types::{
     bit_fields, bits, geo, hashes, hyperloglog, lcs, lists, numbers, sets, sorted_sets, streams,

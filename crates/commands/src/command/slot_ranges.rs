@@ -55,6 +55,11 @@ pub(crate) fn flush(state: &mut dyn AccessMut, slots: &[(Slot, Slot)]) -> Reply 
     partial_reply(Reply::Ok, &remaining)
 }
 
+/// Replies like [`flush`], without changing anything.
+pub(crate) fn unserved(state: &dyn Access, slots: &[(Slot, Slot)]) -> Reply {
+    partial_reply(Reply::Ok, &split_served(state, slots).1)
+}
+
 /// Calls `visit` with the keys of the slots `first..=last`, until it returns `false`.
 pub(crate) fn for_each_key(
     state: &dyn Access,
@@ -141,4 +146,17 @@ pub(crate) fn list_key(
         found.push(meter.element(Reply::Bulk(name))?);
     }
     Ok(())
+}
+
+/// Decodes the remaining ranges in a group's reply.
+pub fn parse_ranges(numbers: &[Reply]) -> Option<SlotRanges> {
+    let slot = |number: &Reply| match number {
+        Reply::Integer(number) => u16::try_from(*number).ok().and_then(Slot::new),
+        _ => None,
+    };
+    let pair = |pair: &[Reply]| match pair {
+        [first, last] => Some((slot(first)?, slot(last)?)),
+        _ => None,
+    };
+    numbers.chunks(2).map(pair).collect()
 }

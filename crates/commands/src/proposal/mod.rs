@@ -407,7 +407,7 @@ mod tests {
             seq: Seq(7),
             low: Seq(5),
             deadline: LogTime(1 << 50),
-            after: Some(Seq(6)),
+            precondition: Some(crate::Precondition::After(Seq(6))),
             slot: Slot::of(b"k"),
             command: Bytes::from_static(b"anything"),
         }
@@ -416,7 +416,7 @@ mod tests {
     #[test]
     fn proposals_round_trip() {
         let write = Proposal::write(LogTime(9), request());
-        let first = WriteRequest { seq: Seq(1), low: Seq(0), after: None, ..request() };
+        let first = WriteRequest { seq: Seq(1), low: Seq(0), precondition: None, ..request() };
         let slots =
             Proposal { timestamp: LogTime(3), body: Body::Slots(Bytes::from_static(b"any")) };
         let first = Proposal::write(LogTime(0), first);
@@ -501,9 +501,9 @@ mod tests {
             assert!(Proposal::decode(&bytes.into()).is_err(), "byte {at}");
         }
         for invalid in [
-            WriteRequest { seq: Seq(0), low: Seq(0), after: None, ..request() },
+            WriteRequest { seq: Seq(0), low: Seq(0), precondition: None, ..request() },
             WriteRequest { low: Seq(8), ..request() },
-            WriteRequest { after: Some(Seq(7)), ..request() },
+            WriteRequest { precondition: Some(crate::Precondition::After(Seq(7))), ..request() },
         ] {
             assert!(Proposal::decode(&Proposal::write(LogTime(9), invalid).to_bytes()).is_err());
         }

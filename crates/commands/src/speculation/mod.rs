@@ -53,7 +53,7 @@ use crate::command::scripting::scripts::{Eval, ExecScripts, KeepScript, Missing}
 use crate::command::txn::locks::Footprint;
 use crate::command::txn::publish::Publish;
 use crate::command::{LARGE, Parsed, Write};
-use crate::{Access, Body, Proposal, Record, Run, WriteRequest};
+use crate::{Access, Body, Precondition, Proposal, Record, Run, STALE_RIGHTS, WriteRequest};
 pub use base::{Base, Groups};
 use effects::{CommandTrace, PendingAssign};
 pub use expected_keys::encode_expected_keys;
@@ -312,9 +312,15 @@ impl<'a> Speculation<'a> {
             };
             // A write whose predecessor failed would be deferred at apply time, voiding the whole
             // entry.
-            let result = match request.after.and_then(|after| failed.get(&(request.client, after)))
+            let result = match request
+                .predecessor()
+                .and_then(|after| failed.get(&(request.client, after)))
             {
                 Some(failure) => Err(*failure),
+                None if self.has_stale_rights(request) => {
+                    self.batch.runs.push(Run::new(request, Vec::new(), STALE_RIGHTS));
+                    Ok(0)
+                }
                 None => match write.data() {
                     Some(run) => self.speculate_run(request, run, bytes_left),
                     None => self.speculate(request, write, bytes_left),
@@ -331,6 +337,13 @@ impl<'a> Speculation<'a> {
             .base
             .look(&mut |state, _| state.count_lookups(self.hits.get(), self.misses.get()));
         results
+    }
+
+    fn has_stale_rights(&self, request: &WriteRequest) -> bool {
+        let Some(Precondition::Rights(stamp)) = request.precondition else { return false };
+        let mut is_stale = false;
+        self.source.base.look(&mut |state, _| is_stale = state.outdates(stamp));
+        is_stale
     }
 
     /// Executes the next write of the batch. Returns its approximate size in the log. A script that

@@ -48,7 +48,15 @@ impl Interpreter for NoScripts {
 /// Returns the header that an execution needs. Its id belongs to no client, and is never logged.
 fn anonymous_request(slot: Slot) -> WriteRequest {
     let (client, seq, deadline) = (ClientId::default(), Seq(1), LogTime(0));
-    WriteRequest { client, seq, low: seq, deadline, after: None, slot, command: Bytes::new() }
+    WriteRequest {
+        client,
+        seq,
+        low: seq,
+        deadline,
+        precondition: None,
+        slot,
+        command: Bytes::new(),
+    }
 }
 
 impl WriteProbe {

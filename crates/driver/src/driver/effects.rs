@@ -18,7 +18,7 @@ use crate::stage_request::StageRequest;
 impl Driver {
     #[inline]
     pub(super) fn dispatch(&mut self, effect: Effect) -> Result<(), Exit> {
-        let Context { core, now, output, .. } = &mut self.context;
+        let Context { now, output, .. } = &mut self.context;
         let Output { frames, notices, clients, scripts, log, work, answers } = output;
         let act = &mut |action| clients.push(action);
         let mut run = |task| work.push(Work::Task(task));
@@ -120,17 +120,29 @@ impl Driver {
             Effect::Feed(output) => self.clients.on_feed_output(output, act),
             Effect::ViewPacket { from, packet } => self.view_packets.push((from, packet)),
             Effect::EntriesSkipped => self.clients.on_entries_skipped(act),
-            Effect::Events(flags) => {
-                self.clients.set_events(flags);
-                notices.push(Notice::Events(core.event_setting()));
-            }
             Effect::Traced(trace) => notices.push(Notice::ScriptTrace(trace)),
 
-            // `maxmemory`.
-            Effect::Limit(limit) => {
-                notices.push(Notice::Limit(limit));
-                run(Task::Limit(limit));
+            // The cluster record.
+            Effect::Record(record) => {
+                self.clients.adopt_record(&record, act);
+                self.wake_tasks();
             }
+            Effect::RecordReported => self.wake_tasks(),
+            Effect::SpreadRecord { caller } => {
+                self.record_changes.spread(&mut self.context, Some(caller));
+                self.wake_tasks();
+            }
+            Effect::Settings(settings) => {
+                notices.push(Notice::Settings(settings));
+                self.clients.set_events(settings.events);
+                if std::mem::replace(&mut self.limit, settings.limit) != settings.limit {
+                    run(Task::Limit(settings.limit));
+                }
+                self.update_cluster_settings();
+            }
+            Effect::GossipedEvents(setting) => notices.push(Notice::Events(setting)),
+
+            // `maxmemory`.
             Effect::Full(is_full) => self.is_store_full = is_full,
             Effect::Quota { group, bytes } => run(Task::Quota { group, bytes }),
             Effect::ChooseVictims { group } => run(Task::ChooseVictims { group }),
@@ -181,6 +193,7 @@ impl Driver {
         for (from, packet) in &packets {
             view.receive(*from, packet, host.registry(), *now);
         }
+        view.finish_pauses(host.registry());
         let mut polled = view.poll(&mut self.clients.subscriptions(), *now);
         let name_bytes = view.peer_name_bytes();
         drop(view);

@@ -72,6 +72,7 @@ impl Driver {
                 // The host may have taken this copy before the driver's last change.
                 let own = std::mem::replace(&mut context.metadata, *view).own;
                 context.metadata.set_sentinel(own.master, own.unreachable_master);
+                core.set_gossiped_replicas(context.metadata.gossiped_replicas());
                 self.update_cluster_settings();
             }
             Input::Exchanged { ticket, profile } => {
@@ -116,8 +117,8 @@ impl Driver {
                 });
             }
             Input::Automation(settings) => core.set_automation(settings),
-            Input::SetEventFlags(flags) => core.set_events(flags),
-            Input::SetLimit(limit) => core.set_limit(limit),
+            Input::SettingFiles(files) => core.set_setting_files(files),
+            Input::SetGossipedSettings(values) => core.set_gossiped_settings(&values),
             Input::ChangeRoster(node, change) => core.change_roster(node, change),
             Input::EnableSharding => self.lifecycle.enable_sharding(context.now),
             Input::Bootstrap { group, member, initial_state } => {

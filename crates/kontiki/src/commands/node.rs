@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_bulk::backup::{Archive, BootstrapSource};
-use kontiki_kv::Limit;
 use kontiki_net::TlsMode;
 use kontiki_net::{Limits, LiveSecurity, PeerConfig};
 use kontiki_node::{
@@ -233,7 +232,8 @@ pub(super) fn settings(config: &Config) -> Result<Settings> {
     settings.redis_mode = config.redis_mode;
     settings.redirect = config.redirect;
     settings.cross_slot = config.cross_slot;
-    settings.limit = Limit { bytes: config.maxmemory.0.0, policy: config.maxmemory_policy };
+    settings.maxmemory = config.maxmemory.map(|size| size.0.0);
+    settings.maxmemory_policy = config.maxmemory_policy;
     settings.group = GroupConfig {
         request_timeout: config.request_timeout,
         retry_after: config.retry_after,

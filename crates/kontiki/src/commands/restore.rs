@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
-use kontiki_bulk::backup::{Backup, Undelete, sync_parent, with_suffix};
+use kontiki_bulk::backup::{Backup, BackupSettings, Undelete, sync_parent, with_suffix};
 use kontiki_client::{Options, Secret};
 use kontiki_platform::random_token;
 use kontiki_terminal::Connector;
@@ -44,6 +44,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
         Some(dir) => restore_into_dir(args, dir, &backup)?,
         None => backup.restore(
             &args.address.connector()?,
+            BackupSettings::Ignore,
             args.overwrite.policy(),
             args.allow_partial,
         )?,
@@ -78,7 +79,12 @@ fn restore_into_dir(args: &RestoreArgs, dir: &Path, backup: &Backup) -> Result<S
     let timeout = Options::default().timeout.max(args.address.call_timeout());
     let connector =
         Connector::new(cluster.address.clone(), timeout, Some(Secret::new(token)), None)?;
-    let size = backup.restore(&connector, args.overwrite.policy(), args.allow_partial)?;
+    let size = backup.restore(
+        &connector,
+        BackupSettings::Adopt,
+        args.overwrite.policy(),
+        args.allow_partial,
+    )?;
     cluster.stop()?;
     fs::rename(&staging, dir)
         .with_context(|| format!("cannot rename the directory to {}", dir.display()))?;

@@ -200,8 +200,8 @@ sections! {
         /// it. Default: 10 minutes with `groups = "auto"`, and otherwise disabled.
         replace_after: Option<OrZero<Duration>> = None, "\"10m\"";
         /// [Replicas per group](../operate/deploy.md#replication-factor), at most one per node. The
-        /// setting is cluster-wide. The latest change wins, whether it comes from `CONFIG SET`,
-        /// SIGHUP or a restart. Default: a new store gets 3 unless `groups` is 1, and otherwise one on
+        /// setting is [cluster-wide](../operate/deploy.md#cluster-wide-settings), and SIGHUP reloads it.
+        /// Default: a new store gets 3 unless `groups` is 1, and otherwise one on
         /// each node.
         replicas: Option<usize> = None, "5";
         /// Join an existing cluster through the node at this gRPC address. Has no effect once the
@@ -264,10 +264,9 @@ sections! {
         /// monitor. `0` disables the timeout. `CONFIG SET timeout` changes it on one node, until
         /// that node restarts.
         timeout: Seconds = Seconds(0), "300";
-        /// Keyspace notifications to publish, as Redis event flags. The setting is cluster-wide and
-        /// survives restarts. The latest change wins, whether it comes from `CONFIG SET` or from a
-        /// node that restarts with a different value.
-        notify_keyspace_events: EventFlags = EventFlags::NONE, "\"Ex\"";
+        /// Keyspace notifications to publish, as Redis event flags. The setting is
+        /// [cluster-wide](../operate/deploy.md#cluster-wide-settings). Default: none.
+        notify_keyspace_events: Option<EventFlags> = None, "\"Ex\"";
         /// Maximum size of one reply, and of a connection's unread replies
         /// ([details](../reference/limits.md#clients-that-write-first)). The default `memory`
         /// lowers it to 44 MiB.
@@ -357,14 +356,13 @@ sections! {
         /// connections are derived. The default is capped at half of the machine's memory or of the
         /// container's limit.
         memory: Size = mib(512), "\"512MiB\"";
-        /// Limit on the total size of all keys in the store, across all groups. `0` means
-        /// unlimited. `CONFIG SET maxmemory` changes it on all nodes, until the whole cluster has
-        /// stopped.
-        maxmemory: OrZero<Size> = OrZero(Size(0)), "\"0\"";
+        /// Limit on the total size of all keys in the store, across all groups. The setting is
+        /// [cluster-wide](../operate/deploy.md#cluster-wide-settings). Default: `0`, which means unlimited.
+        maxmemory: Option<OrZero<Size>> = None, "\"4GiB\"";
         /// Eviction policy once `maxmemory` is reached. With `noeviction`, commands that need
         /// memory fail with `OOM`. `allkeys-lru`, `volatile-ttl` and the other Redis policies evict
-        /// keys.
-        maxmemory_policy: Policy = Policy::Refuse, "\"noeviction\"";
+        /// keys. The setting is cluster-wide. Default: `noeviction`.
+        maxmemory_policy: Option<Policy> = None, "\"allkeys-lru\"";
         /// Amount of log retained for lagging followers. A follower further behind gets a snapshot.
         log_keep: Size = mib(256), "\"256MiB\"";
         /// Amount of log cached in memory. Older entries are read from disk when a follower needs

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Commit, Reads};
-use kontiki_commands::{Run, ScriptEffects};
+use kontiki_commands::{Run, STALE_RIGHTS, ScriptEffects};
 use kontiki_types::Index;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_values::{BadBytes, Store};
@@ -50,6 +50,7 @@ impl<S: Store> Machine<S> {
             let is_valid = rejections.iter().all(Option::is_none)
                 && !(is_distributed && self.state.is_fenced(txn))
                 && self.state.is_before(valid_until)
+                && !effects.runs.iter().any(|run| self.has_stale_rights(run))
                 && self.may_commit(&mut effects, keyspace)?;
             if is_valid && is_distributed && !injected(InjectedBug::DecisionUnkept) {
                 self.state.locks.changes += 1;
@@ -65,6 +66,13 @@ impl<S: Store> Machine<S> {
             self.batch().expire(expiry::PER_WRITE)?;
         }
         Ok(())
+    }
+
+    /// Returns whether a write was executed under rights that have changed since. The leader's next
+    /// execution refuses it.
+    fn has_stale_rights(&self, run: &Run) -> bool {
+        self.state.tables.record.refuses(run.precondition)
+            && !(run.commands.is_empty() && run.reply == STALE_RIGHTS)
     }
 
     /// Decodes a commit's payload, unless [`Machine::takes_long`] has done so.

@@ -105,7 +105,7 @@ mod tests {
             seq: Seq(1),
             low: Seq(1),
             deadline: LogTime(NOW + 1_000),
-            after: None,
+            precondition: None,
             slot: Slot::of(&args[1]),
             command: command.into(),
         };

@@ -76,10 +76,10 @@ impl<S: Store> Machine<S> {
         run: &Run,
         before: &[(ClientId, Seq)],
     ) -> Result<Option<Verdict>, MachineError> {
-        let &Run { client, seq, low, deadline, after, slot, .. } = run;
+        let &Run { client, seq, low, deadline, precondition, slot, .. } = run;
         let request =
-            WriteRequest { client, seq, low, deadline, after, slot, command: Bytes::new() };
-        let follows = after.is_some_and(|after| before.contains(&(client, after)));
+            WriteRequest { client, seq, low, deadline, precondition, slot, command: Bytes::new() };
+        let follows = request.predecessor().is_some_and(|after| before.contains(&(client, after)));
         let (rejection, low_advanced) = self.admit(client, &request, run.digest, follows)?;
         if low_advanced {
             self.delta_log.log_low_mark(client, low, self.state.tables.log_time);

@@ -15,6 +15,7 @@ use crate::state::databases;
 use crate::state::delta_log::Tables;
 use crate::state::import_epoch::ImportEpoch;
 use crate::state::overlay::Stored;
+use crate::state::record_copy::RecordCopy;
 use crate::state::script_rows::ScriptCache;
 use crate::state::watch_markers::WatchMarkers;
 use crate::{MachineError, QueryAnswer, SlotOwnership, SlotState};
@@ -43,6 +44,7 @@ impl ReplicatedState {
         let locks = Locks::open(&rows)?;
         tables.markers = WatchMarkers::open(&rows)?;
         tables.import = ImportEpoch::decode(store.get(&layout::IMPORT_EPOCH)?)?;
+        tables.record = RecordCopy::decode(store.get(&layout::CLUSTER_RECORD)?)?;
         tables.scripts = ScriptCache::decode(store.get(&layout::SCRIPT_CACHE)?)?;
         tables.slots.has_databases = databases::has_counters(&rows)?;
         let totals = databases::count(&rows, &tables.slots, None)?;

@@ -1,12 +1,12 @@
 //! The write path: admission, execution and the completion record.
 
 use bytes::Bytes;
-use kontiki_commands::WriteRequest;
 use kontiki_commands::budget::{Budget, reply_weight};
 use kontiki_commands::command::Write;
 use kontiki_commands::command::import::{IMPORT_TIME, ImportFence};
 use kontiki_commands::command::txn::protocol::{Control, Step};
 use kontiki_commands::key_rules::{KEY_BYTES_MAX, RESERVED, STORED_KEY_BYTES_MAX};
+use kontiki_commands::{STALE_RIGHTS, WriteRequest};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, Index, LogTime, Seq, Slot, split_key};
 use kontiki_values::checksum::hash64;
@@ -94,7 +94,10 @@ impl<S: Store> Machine<S> {
         let changes =
             |machine: &Self| (machine.overlay.batch_bytes(), machine.outbox.events.queue.len());
         let before = changes(self);
-        let reply = self.execute(write, budget);
+        let reply = match self.state.tables.record.refuses(request.precondition) {
+            true => Ok(STALE_RIGHTS),
+            false => self.execute(write, budget),
+        };
         if changes(self) == before {
             self.outbox.without_effect.push((id, seq));
         }
@@ -127,7 +130,7 @@ impl<S: Store> Machine<S> {
         follows: bool,
     ) -> Result<(Option<Verdict>, bool), MachineError> {
         let now = self.state.tables.log_time;
-        let &WriteRequest { seq, slot, deadline, low, after, .. } = request;
+        let &WriteRequest { seq, slot, deadline, low, .. } = request;
         let overlay = &mut self.overlay;
         let client = self.state.tables.clients.get_or_create(id);
         let low_advanced = client.raise_low(low, now, |record| free_reply(id, record, overlay));
@@ -145,7 +148,8 @@ impl<S: Store> Machine<S> {
             || deadline.0 > now.0.saturating_add(RETRY_WINDOW_MAX_MS)
         {
             Some(Verdict::Unknown)
-        } else if after
+        } else if request
+            .predecessor()
             .filter(|_| !follows && !injected(InjectedBug::PairReordered))
             .is_some_and(|after| after >= low && client.record(after, slot, now).is_none())
             || client.is_full(now)

@@ -1,6 +1,7 @@
 //! The encoding of migration chunks: the sending group's cluster version (1 byte), followed by
 //! items.
 
+use kontiki_commands::command::record::ClusterRecord;
 use kontiki_types::{ClientId, ClusterVersion, LogTime, Seq, Slot};
 use kontiki_values::encoding::{BadBytes, Cursor, put_blob, put_varint};
 use kontiki_values::layout::{read_cluster_version, read_header, read_slot};
@@ -18,6 +19,7 @@ const RECORD: u8 = b'C';
 const MARKER: u8 = b'W';
 const IMPORT_EPOCH: u8 = b'I';
 const NAME_INDEX: u8 = b'N';
+const CLUSTER_RECORD: u8 = b'U';
 
 /// An item of a migration chunk.
 #[derive(Debug)]
@@ -40,6 +42,8 @@ pub(super) enum Item<'a> {
     Marker(Marker),
     /// The source group's import epoch.
     ImportEpoch(u64),
+    /// The source group's copy of the cluster record.
+    ClusterRecord(ClusterRecord),
 }
 
 impl Item<'_> {
@@ -87,6 +91,12 @@ impl Item<'_> {
             Self::ImportEpoch(epoch) => {
                 out.push(IMPORT_EPOCH);
                 put_varint(out, *epoch);
+            }
+            Self::ClusterRecord(record) => {
+                out.push(CLUSTER_RECORD);
+                let mut fields = Vec::new();
+                kontiki_types::codec::Field::put(record, &mut fields);
+                put_blob(out, &fields);
             }
             Self::Marker(marker) => {
                 out.push(MARKER);
@@ -138,6 +148,10 @@ pub(super) fn for_each_item<'a>(
                 Item::Record { client, record, reply }
             }
             IMPORT_EPOCH => Item::ImportEpoch(cursor.varint()?),
+            CLUSTER_RECORD => {
+                let fields = cursor.blob()?.to_vec().into();
+                Item::ClusterRecord(kontiki_values::codec::decode_exact(&fields, "cluster record")?)
+            }
             MARKER => Item::Marker(Marker::decode(&mut cursor)?),
             _ => return Err(BadBytes::new("migration chunk: unknown item tag")),
         })?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kontiki_commands::command::record::ClusterRecord;
 use kontiki_types::{Index, Slot};
 use kontiki_values::encoding::{BadBytes, Cursor};
 use kontiki_values::page_key::PageKey;
@@ -142,6 +143,10 @@ impl<S: Store> Machine<S> {
             // The epoch cannot change while a slot is frozen, so the target gets the current one.
             if self.import_epoch() > 0 {
                 Item::ImportEpoch(self.import_epoch()).encode(&mut out);
+            }
+            // A later record is acknowledged only once the group that serves these slots has it.
+            if self.record().version > 0 {
+                Item::ClusterRecord(ClusterRecord::clone(self.record())).encode(&mut out);
             }
             for slot in slots {
                 let state = self.state.tables.slots.get(*slot);

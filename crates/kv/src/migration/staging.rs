@@ -151,7 +151,9 @@ impl<S: Store> Batch<'_, S> {
             }
             Item::Record { record, .. } => record.slot,
             Item::Marker(marker) => marker.slot(),
-            Item::Low { .. } | Item::ImportEpoch(_) => slots.first().copied().unwrap_or_default(),
+            Item::Low { .. } | Item::ImportEpoch(_) | Item::ClusterRecord(_) => {
+                slots.first().copied().unwrap_or_default()
+            }
         };
         let unexpected_slot = || BadBytes::new("migration chunk: unexpected slot");
         slots.binary_search(&slot).map_err(|_| unexpected_slot())?;
@@ -198,6 +200,7 @@ impl<S: Store> Batch<'_, S> {
                 staged.state = SlotMeta { primary, rebuild, ..staged.state };
             }
             Item::ImportEpoch(epoch) => self.raise_import_epoch(epoch),
+            Item::ClusterRecord(record) => self.adopt_record(&record),
             // Markers need no staging, since nothing reads them until the slot is served.
             Item::Marker(marker) => self.tables.markers.insert(marker, self.overlay),
             Item::Low { client, low, until } => {

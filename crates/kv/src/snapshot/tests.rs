@@ -35,7 +35,8 @@ fn proposal(number: u64, write: &Write) -> Bytes {
     let client = ClientId { connection: number % 2, ..ClientId::default() };
     let seq = Seq(number);
     let (deadline, slot, command) = (LogTime(1_000), Slot::default(), command.into());
-    let request = WriteRequest { client, seq, low: seq, deadline, after: None, slot, command };
+    let request =
+        WriteRequest { client, seq, low: seq, deadline, precondition: None, slot, command };
     Proposal::write(LogTime(number), request).to_bytes()
 }
 

@@ -29,6 +29,7 @@ use crate::MachineError;
 use crate::sessions::{CLIENT_PAGES, Client, Clients, Record};
 use crate::state::import_epoch::{ImportEpoch, TOMBSTONE_TIME};
 use crate::state::overlay::{Overlay, Rows, for_each_row};
+use crate::state::record_copy::RecordCopy;
 use crate::state::script_rows::ScriptCache;
 use crate::state::slots::{SLOT_PAGES, SLOTS_PER_PAGE, SlotMeta, Slots};
 use crate::state::watch_markers::WatchMarkers;
@@ -73,6 +74,7 @@ pub(crate) struct Tables {
     /// The watch markers, which have rows of their own instead of deltas.
     pub(crate) markers: WatchMarkers,
     pub(crate) import: ImportEpoch,
+    pub(crate) record: RecordCopy,
     pub(crate) scripts: ScriptCache,
 }
 
@@ -86,6 +88,7 @@ impl Tables {
             generation: 0,
             markers: WatchMarkers::default(),
             import: ImportEpoch::default(),
+            record: RecordCopy::default(),
             scripts: ScriptCache::default(),
         }
     }

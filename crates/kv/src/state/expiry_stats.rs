@@ -21,6 +21,11 @@ pub struct KeyCounts {
 }
 
 impl KeyCounts {
+    /// Returns the number of keys without the system keys, which clients cannot see.
+    pub fn visible_keys(&self) -> u64 {
+        self.keys.saturating_sub(self.others[usize::from(kontiki_types::SYSTEM_DATABASE)].keys)
+    }
+
     /// Returns the sum of both.
     #[must_use]
     pub fn and(self, other: Self) -> Self {

@@ -16,6 +16,7 @@ pub(crate) mod name_index;
 pub(crate) mod overlay;
 pub(crate) mod page_loader;
 pub(crate) mod pages;
+pub(crate) mod record_copy;
 pub(crate) mod row_totals;
 pub(crate) mod scan;
 pub(crate) mod script_rows;

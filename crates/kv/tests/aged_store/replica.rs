@@ -86,7 +86,8 @@ impl Replica {
         let mut command = Vec::new();
         write.encode(&mut command);
         let (deadline, slot, command) = (LogTime(now.0 + 1000), Slot::default(), command.into());
-        let request = WriteRequest { client, seq, low: seq, deadline, after: None, slot, command };
+        let request =
+            WriteRequest { client, seq, low: seq, deadline, precondition: None, slot, command };
         match self.apply(&Proposal::write(now, request)) {
             Some(Verdict::Done(reply)) => reply,
             other => panic!("{other:?}"),

@@ -745,6 +745,19 @@ pub struct RoundTrip {
     #[prost(uint64, tag = "2")]
     pub micros: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishRestoreRequest {
+    #[prost(message, optional, tag = "1")]
+    pub session: ::core::option::Option<Session>,
+    /// The value of the backup's settings key, if it has one.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub settings: ::prost::bytes::Bytes,
+    /// Whether the store takes those of the cluster-wide settings that it does not set itself.
+    #[prost(bool, tag = "3")]
+    pub adopts_settings: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishRestoreResponse {}
 /// A value's type. Values other than strings use Kontiki's own encoding, and must be
 /// passed back unchanged. With 128 added, the pair continues the collection of the preceding pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -1155,6 +1168,16 @@ pub mod kv_client {
         > {
             crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/MergeLineage", request.into_request()).await
         }
+        /// Ends a restore. Raises the key versions above all that the backup's store can have issued.
+        pub async fn finish_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinishRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinishRestoreResponse>,
+            tonic::Status,
+        > {
+            crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/FinishRestore", request.into_request()).await
+        }
         /// Returns what the command line needs to know about the store, besides its keys and members.
         pub async fn describe_store(
             &mut self,
@@ -1334,6 +1357,16 @@ pub mod kv_server {
         > {
             Err(tonic::Status::unimplemented("merge_lineage"))
         }
+        /// Ends a restore. Raises the key versions above all that the backup's store can have issued.
+        async fn finish_restore(
+            &self,
+            request: tonic::Request<super::FinishRestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinishRestoreResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("finish_restore"))
+        }
         /// Returns what the command line needs to know about the store, besides its keys and members.
         async fn describe_store(
             &self,
@@ -1495,6 +1528,9 @@ pub mod kv_server {
                 }
                 "/kontiki.v1.Kv/MergeLineage" => {
                     crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::merge_lineage(s, r))
+                }
+                "/kontiki.v1.Kv/FinishRestore" => {
+                    crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::finish_restore(s, r))
                 }
                 "/kontiki.v1.Kv/DescribeStore" => {
                     crate::unary::serve(settings, req, &self.inner, |s, r| <T as Kv>::describe_store(s, r))

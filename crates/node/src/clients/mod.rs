@@ -1,5 +1,6 @@
 //! State that a node keeps about its connected clients.
 
+pub(crate) mod acl_log;
 pub(crate) mod backpressure;
 pub(crate) mod buffer_trim;
 pub(crate) mod deferred_replies;
@@ -15,4 +16,3 @@ pub(crate) mod publish_counts;
 pub(crate) mod registry;
 pub(crate) mod shared_chunks;
 pub(crate) mod socket_options;
-pub(crate) mod users;

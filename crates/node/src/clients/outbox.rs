@@ -6,7 +6,7 @@
 //! writes wait for its earlier reads.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -41,6 +41,9 @@ pub(crate) struct Outbox {
     /// Notified by `CLIENT KILL`. Clients of the Sentinel port await this, and ignore
     /// [`Outbox::kill`], since they must stay connected through a failover to hear of it.
     pub(crate) client_kill: Notify,
+    /// The number of the last pause that no command of the connection can violate any more. It is the
+    /// maximum while the connection executes no commands.
+    pub(crate) settled_pause: AtomicU64,
 }
 
 /// An answer, unless the outbox had no room for it.
@@ -142,6 +145,7 @@ impl Outbox {
         Self {
             state: Mutex::new(state),
             client_kill: Notify::new(),
+            settled_pause: AtomicU64::new(u64::MAX),
             is_signalled: AtomicBool::new(false),
             full_count,
             account: Arc::new(Account::new(Arc::clone(memory))),

@@ -1,6 +1,6 @@
 //! The node's `CLIENT PAUSE` state.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use kontiki_session::Pause;
@@ -12,6 +12,8 @@ pub(crate) struct Pauses {
     /// Whether a pause may be active. Lets the common case skip the lock.
     maybe_active: AtomicBool,
     current: Mutex<Option<Pause>>,
+    /// The number of pauses that were started or extended.
+    count: AtomicU64,
 }
 
 impl Pauses {
@@ -28,6 +30,13 @@ impl Pauses {
         self.update(|current| {
             pause.map(|pause| current.map_or(pause, |current| current.and(pause)))
         });
+        self.count.fetch_add(pause.is_some().into(), Ordering::AcqRel);
+    }
+
+    /// Returns the number of the last pause. Whoever sees it also sees that pause.
+    #[inline]
+    pub(crate) fn number(&self) -> u64 {
+        self.count.load(Ordering::Acquire)
     }
 
     fn update(&self, change: impl FnOnce(Option<Pause>) -> Option<Pause>) -> Option<Pause> {

@@ -162,6 +162,11 @@ impl Registry {
         self.lock().values().for_each(|entry| entry.outbox.wake());
     }
 
+    /// Returns whether all connections have settled the pause with this number.
+    pub(crate) fn has_settled(&self, pause: u64) -> bool {
+        self.lock().values().all(|entry| entry.outbox.settled_pause.load(Ordering::SeqCst) >= pause)
+    }
+
     /// Wakes the given connections' tasks.
     pub(crate) fn wake_ids(&self, ids: &[u64]) {
         let entries = self.lock();

@@ -1,42 +1,30 @@
-//! Persistence of the replication factor and the time of the last backup, as directory notes.
-//!
-//! The latest change of `replicas` wins, whether it is a `CONFIG SET`, a reload, or a restart with
-//! another configured value. To recognize the last, the note also stores the configured value.
+//! Persistence of the time of the last backup, and of the replication factor as 0.6.0 keeps it, as a
+//! directory note.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kontiki_driver::metadata::successor;
 use kontiki_net::proto::Register;
+use kontiki_types::ClusterVersion;
 use kontiki_wal::directory::Directory;
 use kontiki_wal::disk::RealDisk;
-use tokio::sync::watch;
 use tracing::warn;
 
-use crate::audit::Actor;
 use crate::shared::ControlPlane;
 
 /// The note's name. It holds the configured `replicas`, then version and value of both registers.
 const NOTE: &str = "registers";
 
-/// Returns the registers `replicas` and `backup` with which a node starts.
-pub(crate) fn initial(
-    directory: &Directory<RealDisk>,
-    configured: Option<usize>,
-) -> [Option<Register>; 2] {
-    resolve(directory.note(NOTE), configured.unwrap_or(0) as u64)
-}
-
-fn resolve(note: Option<&str>, configured: u64) -> [Option<Register>; 2] {
-    let numbers: Vec<u64> =
-        note.unwrap_or_default().split(' ').map_while(|word| word.parse().ok()).collect();
-    let register = |version, value| Some(Register { version, value });
-    let [previous, version, value, backups, backup_time] = numbers[..] else {
-        // Version 0, so that a new node does not override what the cluster has decided.
-        return [register(0, configured), None];
-    };
-    let stored = register(version, value);
-    let replicas = if previous == configured { stored } else { successor(stored, configured) };
-    [replicas, register(backups, backup_time)]
+/// Returns the registers `replicas` and `backup` with which a node starts. Only before cluster version 7
+/// does a changed configuration override the first.
+pub(crate) fn initial(directory: &Directory<RealDisk>, configured: u64) -> [Option<Register>; 2] {
+    let words = directory.note(NOTE).unwrap_or_default().split(' ');
+    let numbers: Vec<u64> = words.map_while(|word| word.parse().ok()).collect();
+    let [before, version, value, backups, backup_time] = numbers[..] else { return [None, None] };
+    let [stored, backup] = [(version, value), (backups, backup_time)]
+        .map(|(version, value)| Some(Register { version, value }));
+    let is_changed = before != configured && directory.cluster_version() < ClusterVersion::SEVENTH;
+    [if is_changed { successor(stored, configured) } else { stored }, backup]
 }
 
 fn note(configured: u64, registers: [Option<Register>; 2]) -> String {
@@ -45,16 +33,15 @@ fn note(configured: u64, registers: [Option<Register>; 2]) -> String {
     numbers.map(|number| number.to_string()).join(" ")
 }
 
-/// Stores every change of the registers, and applies reloads of the `replicas` setting.
+/// Stores every change of the registers. `configured` is this node's `replicas`, or 0.
 pub(crate) async fn run(
     node: Arc<ControlPlane>,
     directory: Arc<Mutex<Directory<RealDisk>>>,
-    mut setting: watch::Receiver<Option<usize>>,
+    configured: u64,
 ) {
     let mut changes = node.metadata.changes();
-    let mut configured = setting.borrow_and_update().unwrap_or(0) as u64;
     // A cluster that uses neither register gets no note.
-    let mut stored = note(0, [None, None]);
+    let mut stored = note(configured, [None, None]);
     loop {
         let own = changes.borrow_and_update().own.clone();
         let text = note(configured, [own.replicas, own.backup]);
@@ -68,28 +55,8 @@ pub(crate) async fn run(
                 warn!(%error, "cannot store the replication factor and the time of the last backup");
             }
         }
-        tokio::select! {
-            _ = changes.changed() => {}
-            Ok(()) = setting.changed() => {
-                configured = setting.borrow_and_update().unwrap_or(0) as u64;
-                node.local.audit.record(Actor::Node, &["reload", "replicas", &configured.to_string()]);
-                node.metadata.set_replicas(configured);
-            }
+        if changes.changed().await.is_err() {
+            return;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_changed_setting_overrides_the_cluster() {
-        let register = |version, value| Some(Register { version, value });
-        assert_eq!(resolve(None, 3), [register(0, 3), None]);
-        let stored = [register(4, 5), register(9, 1000)];
-        let note = note(3, stored);
-        assert_eq!(resolve(Some(&note), 3), stored);
-        assert_eq!(resolve(Some(&note), 7), [register(5, 7), stored[1]]);
     }
 }

@@ -12,4 +12,5 @@ pub(crate) mod migration;
 pub(crate) mod peers_file;
 pub(crate) mod reshard;
 pub(crate) mod restorer_note;
+pub(crate) mod setting_files;
 pub(crate) mod state_recovery;

@@ -23,8 +23,7 @@ pub struct Management {
     /// Whether the node stays alone: it admits no other nodes, and rejects a directory that knows
     /// any. Settings that bootstrap by default can then never be those of a cluster's member.
     pub is_single_node: bool,
-    /// The configured replication factor. A value that is sent while the node runs becomes the
-    /// cluster's.
+    /// The configured replication factor. It becomes the cluster's once all nodes have it.
     pub replicas: watch::Sender<Option<usize>>,
     /// The settings `groups = "auto"` and `replace-after`, which may change while the node runs. With
     /// the former, [`Settings::groups`](crate::Settings::groups) is ignored.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kontiki_commands::EventFlags;
-use kontiki_kv::Limit;
+use kontiki_kv::Policy;
 use kontiki_net::{ClientCertificates, Limits, LiveSecurity, PeerConfig, Security};
 use kontiki_raft::{Config, Lease};
 use kontiki_replica::GroupConfig;
@@ -156,8 +156,8 @@ pub struct Settings {
     pub maxclients: usize,
     /// The idle time, in whole seconds, after which a client is disconnected. Zero disables it.
     pub idle_timeout: Duration,
-    /// The initial keyspace notification flags, which an operator can change at runtime.
-    pub notify_keyspace_events: EventFlags,
+    /// The keyspace notification flags, if they are configured. They are cluster-wide.
+    pub notify_keyspace_events: Option<EventFlags>,
     /// The limit on one connection's unwritten replies, in bytes. Beyond it, the connection is not
     /// read. A single larger reply is an error.
     pub output_bytes_max: usize,
@@ -171,8 +171,10 @@ pub struct Settings {
     pub redirect: Redirect,
     /// The policy for commands whose keys span slots.
     pub cross_slot: CrossSlot,
-    /// The initial `maxmemory` limit, which an operator can change at runtime.
-    pub limit: Limit,
+    /// The cluster-wide limit on the size of the keys, if it is configured.
+    pub maxmemory: Option<u64>,
+    /// The cluster-wide eviction policy, if it is configured.
+    pub maxmemory_policy: Option<Policy>,
     /// Per-group request timeouts, retries and log retention.
     pub group: GroupConfig,
     /// Raft timing and limits.
@@ -231,14 +233,15 @@ impl Settings {
             insecure: false,
             maxclients: 10_000,
             idle_timeout: Duration::ZERO,
-            notify_keyspace_events: EventFlags::NONE,
+            notify_keyspace_events: None,
             output_bytes_max: 128 << 20,
             entry_bytes_max: 8 << 20,
             pipeline_max: 1024,
             redis_mode: RedisMode::default(),
             redirect: Redirect::default(),
             cross_slot: CrossSlot::default(),
-            limit: Limit::default(),
+            maxmemory: None,
+            maxmemory_policy: None,
             group: GroupConfig::default(),
             raft: RaftLimits::default(),
             grpc_limits: Limits::default(),

@@ -44,7 +44,7 @@ pub(super) async fn overview(view: View) -> Result<Value, ApiError> {
         node["resources"] = json!(part.map(|part| part.report.take()));
     }
     let last_backup = view.node.control.metadata.own().backup.map(|register| register.value);
-    overview["keys"] = view.node.local.store_keys().keys.into();
+    overview["keys"] = view.node.local.store_keys().visible_keys().into();
     overview["last_backup"] = last_backup.filter(|time| *time > 0).into();
     overview["snapshots"] = snapshots.into();
     overview["missing"] = json!(missing);

@@ -83,7 +83,7 @@ impl Viewer {
     /// Fails if the node's cache shows that the user was deleted or changed since it authenticated.
     pub(super) fn confirm(&self, node: &Shared) -> Result<(), ApiError> {
         let Some(user) = &self.0 else { return Ok(()) };
-        match node.clients.users.users().get(&user.name) {
+        match node.clients.pubsub.users.users().get(&user.name) {
             Some(current) if current == user => Ok(()),
             Some(_) => Err(ApiError::unavailable("The user's rights have just changed.")),
             None => Err(ApiError(StatusCode::UNAUTHORIZED, "The user was deleted.".to_owned())),

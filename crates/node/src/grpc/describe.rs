@@ -54,7 +54,7 @@ impl KvService {
             Some(ReplicaUsage {
                 group: number,
                 is_leader: routing.leader(group) == Some(local.id),
-                bytes: (counts.size > 0 || counts.keys == 0).then_some(counts.size),
+                bytes: (counts.size > 0 || counts.visible_keys() == 0).then_some(counts.size),
                 evicted_keys: evictions.get(&group).copied().unwrap_or(0),
             })
         };

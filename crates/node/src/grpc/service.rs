@@ -5,6 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_commands::command::import::{ImportFence, is_import};
 use kontiki_commands::command::keys::{Del, Exists};
+use kontiki_commands::command::record::AwaitRecord;
+use kontiki_commands::command::settings::{
+    COUNTER_MAX, ChangeSettings, Setting, SettingsChange, StoreSettings,
+};
 use kontiki_commands::command::strings::Append;
 use kontiki_commands::command::{MAX_VALUE_BYTES, Parsed, Read, Write};
 use kontiki_commands::{Proposal, WriteRequest, check_client_key, check_existing_key};
@@ -16,7 +20,7 @@ use kontiki_routing::{
     Caller, FIRST_GROUP, RETENTION_MILLIS, RequestBody, RoutingTable, SessionWrite, Target,
 };
 use kontiki_session::CrossSlot;
-use kontiki_types::{ClientId, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, ClusterVersion, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 use tokio::sync::oneshot;
 use tonic::{Response, Status};
@@ -119,7 +123,7 @@ impl KvService {
             seq,
             low: Seq(session.low),
             deadline: LogTime(session.deadline_ms),
-            after: None,
+            precondition: None,
             // A retry through a node of 0.6.0 must find the completion record in the same slot.
             slot: if spans_slots { write.home_slot() } else { write.slot().unwrap_or_default() },
             command: command.into(),
@@ -158,6 +162,37 @@ impl KvService {
         Ok(())
     }
 
+    /// Converts a key's stored version to the one that clients see, which a restore raises.
+    fn public_version(&self, stored: u64) -> u64 {
+        if stored == 0 { 0 } else { stored.wrapping_add(self.version_base()) }
+    }
+
+    /// Undoes [`Self::public_version`]. A version from before a restore matches no key.
+    async fn stored_version(&self, public: u64) -> Result<u64, Status> {
+        const NEVER_ISSUED: u64 = 1 << 61;
+        if public.saturating_sub(self.version_base()) >= COUNTER_MAX {
+            // This node may lack the record of a restore, which any answer brings.
+            self.read(Exists { keys: Vec::new() }.into()).await?;
+        }
+        let stored = public.checked_sub(self.version_base()).filter(|stored| *stored > 0);
+        Ok(stored.unwrap_or(if public == 0 { 0 } else { NEVER_ISSUED }))
+    }
+
+    fn version_base(&self) -> u64 {
+        self.0.clients.pubsub.users.version_base()
+    }
+
+    /// Splits a reply into a key's value and its public version.
+    fn parse_versioned(&self, reply: Reply) -> (Option<Bytes>, u64) {
+        let Reply::Array(parts) = reply else { return (None, 0) };
+        let (value, version) = match &parts[..] {
+            [Reply::Bulk(value), Reply::Integer(version)] => (Some(value.clone()), *version),
+            [.., Reply::Integer(version)] => (None, *version),
+            _ => (None, 0),
+        };
+        (value, self.public_version(version.cast_unsigned()))
+    }
+
     fn now(&self) -> u64 {
         self.0.local.log_time().0
     }
@@ -186,7 +221,7 @@ impl Kv for KvService {
         let key = request.into_inner().key;
         check_existing_key(&key).map_err(error_reply_status)?;
         let reply = self.read(Read::GetWithVersion { key }).await?;
-        let (value, version) = parse_versioned(reply);
+        let (value, version) = self.parse_versioned(reply);
         Ok(Response::new(proto::GetResponse {
             found: value.is_some(),
             value: value.unwrap_or_default(),
@@ -211,7 +246,7 @@ impl Kv for KvService {
         let commands = vec![Parsed::Write(set(key, value, 0)), version];
         let mut replies =
             self.transaction(session, None, Vec::new(), commands).await?.unwrap_or_default();
-        let (_, version) = parse_versioned(replies.pop().unwrap_or(Reply::Nil));
+        let (_, version) = self.parse_versioned(replies.pop().unwrap_or(Reply::Nil));
         Ok(Response::new(proto::SetResponse { version, log_time_ms: self.now() }))
     }
 
@@ -222,12 +257,13 @@ impl Kv for KvService {
         self.check_loaded()?;
         let proto::PutIfVersionRequest { session, key, value, version } = request.into_inner();
         check_client_key(&key).map_err(error_reply_status)?;
+        let version = self.stored_version(version).await?;
         let reply = self.write(session, Write::PutIfVersion { key, value, version }).await?;
         let Reply::Array(parts) = reply else { return Err(unexpected()) };
         let [Reply::Integer(put), Reply::Integer(version)] = parts[..] else {
             return Err(unexpected());
         };
-        let version = version.cast_unsigned();
+        let version = self.public_version(version.cast_unsigned());
         if put == 1 {
             Ok(Response::new(proto::SetResponse { version, log_time_ms: self.now() }))
         } else {
@@ -252,7 +288,7 @@ impl Kv for KvService {
             Reply::Error(line) => return Err(invalid(&String::from_utf8_lossy(line))),
             _ => return Err(unexpected()),
         };
-        let (_, version) = parse_versioned(version.clone());
+        let (_, version) = self.parse_versioned(version.clone());
         Ok(Response::new(proto::AppendResponse { length, version, log_time_ms: self.now() }))
     }
 
@@ -308,7 +344,10 @@ impl Kv for KvService {
                 .map_err(error_reply_status)?;
             check_keys(&ops)?;
         }
-        let compare = compares.into_iter().map(|compare| (compare.key, compare.version)).collect();
+        let mut compare = Vec::with_capacity(compares.len());
+        for proto::Compare { key, version } in compares {
+            compare.push((key, self.stored_version(version).await?));
+        }
         let results = self.execute_ops(session, epoch, compare, ops).await?;
         Ok(Response::new(proto::TransactionResponse {
             succeeded: results.is_some(),
@@ -354,6 +393,35 @@ impl Kv for KvService {
     ) -> RpcResult<proto::MergeLineageResponse> {
         let merged = lineage::serve(&self.0.control, request.into_inner()).await;
         merged.map(Response::new).map_err(Status::unavailable)
+    }
+
+    async fn finish_restore(
+        &self,
+        request: tonic::Request<proto::FinishRestoreRequest>,
+    ) -> RpcResult<proto::FinishRestoreResponse> {
+        let proto::FinishRestoreRequest { session, settings, adopts_settings } =
+            request.into_inner();
+        self.0.local.await_topology().await.map_err(to_net_failure)?;
+        if self.0.local.routing_table().cluster_version() < ClusterVersion::SEVENTH {
+            return Err(Status::unimplemented("the store is not upgraded yet"));
+        }
+        let StoreSettings { mut values, version_base, .. } = StoreSettings::read(&settings);
+        // The old replication factor suited the old nodes, and may be unsafe on these.
+        values.retain(|setting, _| adopts_settings && *setting != Setting::Replicas);
+        let change = ChangeSettings::new(SettingsChange::Restored { values, version_base });
+        self.write(session, change.into()).await?;
+        // The versions of a group without the record would be the old ones on some nodes.
+        match self
+            .ask(Target::Replica(FIRST_GROUP), RequestBody::Read(AwaitRecord {}.into()))
+            .await?
+        {
+            Reply::Ok => Ok(Response::new(proto::FinishRestoreResponse {})),
+            _ => Err(NetFailure::unknown(
+                FailureCode::NoLeader,
+                "a group has not confirmed the restore",
+            )
+            .into()),
+        }
     }
 
     async fn key_usage(
@@ -545,13 +613,13 @@ impl KvService {
         let mut next = || replies.next().unwrap_or(Reply::Nil);
         let results = ops.iter().map(|op| match op {
             op::Op::Get(_) => {
-                let (value, version) = parse_versioned(next());
+                let (value, version) = self.parse_versioned(next());
                 let found = value.is_some();
                 proto::OpResult { found, value: value.unwrap_or_default(), version, length: 0 }
             }
             op::Op::Set(_) => {
                 next();
-                let (_, version) = parse_versioned(next());
+                let (_, version) = self.parse_versioned(next());
                 proto::OpResult { found: true, version, ..proto::OpResult::default() }
             }
             op::Op::Append(_) => {
@@ -559,7 +627,7 @@ impl KvService {
                     Reply::Integer(length) => length.cast_unsigned(),
                     _ => 0,
                 };
-                let (_, version) = parse_versioned(next());
+                let (_, version) = self.parse_versioned(next());
                 proto::OpResult { found: true, version, length, ..proto::OpResult::default() }
             }
             op::Op::Delete(_) => {
@@ -593,17 +661,6 @@ fn routes(routing: &RoutingTable) -> Vec<proto::Route> {
 
 fn read_version(key: Bytes) -> Parsed {
     Parsed::Read(Read::GetWithVersion { key })
-}
-
-fn parse_versioned(reply: Reply) -> (Option<Bytes>, u64) {
-    let Reply::Array(parts) = reply else { return (None, 0) };
-    match &parts[..] {
-        [Reply::Bulk(value), Reply::Integer(version)] => {
-            (Some(value.clone()), version.cast_unsigned())
-        }
-        [.., Reply::Integer(version)] => (None, version.cast_unsigned()),
-        _ => (None, 0),
-    }
 }
 
 pub(crate) fn shutting_down() -> Status {

@@ -160,11 +160,13 @@ impl HealthMonitor {
         let planner = own.as_ref().map(|report| report.planner.clone()).unwrap_or_default();
         *self.move_metrics.lock().unwrap_or_else(PoisonError::into_inner) =
             render::move_metrics(&planner);
+        let disagreements = own.as_ref().map(|it| it.disagreements.clone()).unwrap_or_default();
         let own = own.map(|report| inspect((node.control.cluster, node.local.id), report));
         let survey = Survey::new(&node.local.routing_table(), &planner, peers.chain(own));
         let metadata = node.control.metadata.view();
         survey
             .with_health(node.local.health())
+            .with_disagreements(&disagreements)
             .with_profiles(&|id| metadata.profile(id).map(|it| (it.zone.clone(), it.cluster_size)))
     }
 }

@@ -106,7 +106,7 @@ async fn metrics(Running(node, health): Running, headers: HeaderMap) -> impl Int
     let health = health.metrics().await;
     let (open, ..) = node.local.registry.counts();
     node.local.metrics.connections.set(open as i64);
-    node.local.metrics.keys.set(node.local.keys().keys.cast_signed());
+    node.local.metrics.keys.set(node.local.keys().visible_keys().cast_signed());
     let computed = [storage_metrics::render(&node), service_metrics::render(&node.control), health];
     let page = node.local.metrics.render(&computed.concat());
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());

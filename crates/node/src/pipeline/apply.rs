@@ -252,6 +252,9 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
     ) -> Result<Vec<PendingRead>, StageError> {
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
             machine.allow_read_replies(self.node.local.settings.output_bytes_max);
+            self.node
+                .pubsub
+                .adopt_record(machine.record(), &mut |action| self.node.execute(action));
         }
         let (registry, deadline) = (&self.node.local.registry, self.inline_until);
         let mut answers = Vec::with_capacity(reads.len());

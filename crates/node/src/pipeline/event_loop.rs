@@ -120,6 +120,7 @@ impl EventLoop {
         // Clients may connect before the first iteration.
         node.control.admit_peers(driver.routing_table());
         node.local.set_routing_table(Arc::clone(driver.routing_table()));
+        node.local.set_cluster_wide(driver.core().settings());
         Self {
             driver,
             readings: NodeReadings { node: Arc::clone(&node), log_meter },

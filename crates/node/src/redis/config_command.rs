@@ -7,16 +7,19 @@ mod inert;
 mod setting;
 
 use bytes::Bytes;
+use kontiki_commands::EventFlags;
 use kontiki_commands::command::glob;
-use kontiki_driver::metadata::value;
-use kontiki_kv::{Limit, Policy};
+use kontiki_commands::command::settings::{Setting as ClusterWide, SettingValues};
+use kontiki_kv::Policy;
+use kontiki_replica::EffectiveSettings;
 use kontiki_session::host::{PipelineOrder, PubSub};
 use kontiki_shard::NODES_PER_GROUP_MAX;
-use kontiki_types::{DATABASES, IndirectSort};
+use kontiki_types::{ClusterVersion, CollectBTree, DATABASES, IndirectSort};
 
 use crate::metrics::slow_log::SLOWLOG_LEN_MAX;
+use crate::redis::release_0_6;
 use crate::shared::Shared;
-use setting::{Set, Setting, SettingEffect, ValueType};
+use setting::{Change, Set, Setting, SettingEffect, ValueType};
 
 /// An unbounded integer.
 const NUMBER: ValueType = ValueType::Number(i64::MIN, i64::MAX);
@@ -26,6 +29,7 @@ fn settings(node: &Shared) -> Vec<Setting> {
     let mut settings = inert::settings(node);
     settings.extend(immutable_settings(node));
     settings.extend(mutable_settings(node));
+    settings.extend(cluster_wide_settings(node));
     settings.sort_indirect_by_key(|setting| setting.name);
     settings
 }
@@ -74,7 +78,38 @@ fn immutable_settings(node: &Shared) -> Vec<Setting> {
     ]
 }
 
-/// Returns the settings that can be changed at runtime.
+/// Returns the settings of the cluster record.
+fn cluster_wide_settings(node: &Shared) -> [Setting; 4] {
+    let setting = |setting: ClusterWide, value: String, value_type, convert| Setting {
+        name: setting.name(),
+        value,
+        value_type,
+        effect: SettingEffect::ClusterWide(setting, convert),
+    };
+    let EffectiveSettings { limit, events, replicas } = node.local.cluster_wide();
+    let unsigned = |text: &str| Ok(text.parse().unwrap_or_default());
+    [
+        setting(ClusterWide::MaxMemory, limit.bytes.to_string(), ValueType::Memory, unsigned),
+        setting(
+            ClusterWide::MaxMemoryPolicy,
+            limit.policy.name().to_owned(),
+            ValueType::Enum(Policy::NAMES),
+            |name| Ok(Policy::named(name).unwrap_or_default().number().into()),
+        ),
+        setting(ClusterWide::NotifyKeyspaceEvents, events.to_string(), ValueType::Text, |text| {
+            let flags = EventFlags::parse(text).map(|flags| flags.bits().into());
+            flags.ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".to_owned())
+        }),
+        setting(
+            ClusterWide::Replicas,
+            replicas.unwrap_or(0).to_string(),
+            ValueType::Number(0, NODES_PER_GROUP_MAX as i64),
+            unsigned,
+        ),
+    ]
+}
+
+/// Returns the settings that can be changed at runtime, on this node.
 fn mutable_settings(node: &Shared) -> Vec<Setting> {
     let setting = |name, value: String, form, set: Set| Setting {
         name,
@@ -109,41 +144,6 @@ fn mutable_settings(node: &Shared) -> Vec<Setting> {
                     let line = "the operating system allows too few open files for that, try with";
                     format!("{line} {limit}")
                 })
-            },
-        ),
-        setting(
-            "maxmemory",
-            node.local.limit().bytes.to_string(),
-            ValueType::Memory,
-            |node, bytes| {
-                let bytes = bytes.parse().unwrap_or_default();
-                node.local.change_limit(Limit { bytes, ..node.local.limit() });
-                Ok(())
-            },
-        ),
-        setting(
-            "maxmemory-policy",
-            node.local.limit().policy.name().to_owned(),
-            ValueType::Enum(Policy::NAMES),
-            |node, name| {
-                let policy = Policy::named(name).unwrap_or_default();
-                node.local.change_limit(Limit { policy, ..node.local.limit() });
-                Ok(())
-            },
-        ),
-        setting(
-            "notify-keyspace-events",
-            node.clients.pubsub.events().to_string(),
-            ValueType::Text,
-            |node, text| node.clients.change_events(text),
-        ),
-        setting(
-            "replicas",
-            value(node.control.metadata.own().replicas).to_string(),
-            ValueType::Number(0, NODES_PER_GROUP_MAX as i64),
-            |node, replicas| {
-                node.control.metadata.set_replicas(number(replicas).unsigned_abs());
-                Ok(())
             },
         ),
         setting(
@@ -223,16 +223,27 @@ pub(crate) fn get(node: &Shared, patterns: &[Bytes]) -> Vec<(String, String)> {
     wanted.map(|setting| (setting.name.to_owned(), setting.value)).collect()
 }
 
-/// Applies all of the changes, or none of them.
-///
-/// # Errors
-/// Returns the error text without the `ERR ` prefix.
-pub(crate) fn set(node: &Shared, changes: &[(String, Bytes)]) -> Result<(), String> {
+/// Returns the values for the cluster record, if all changes are valid and the store can have one.
+pub(crate) fn cluster_wide_changes(node: &Shared, changes: &[(String, Bytes)]) -> SettingValues {
+    let planned = plan(node, changes).ok().filter(|_| has_record(node));
+    planned.iter().flatten().filter_map(|(_, change)| change.cluster_wide()).collect_btree()
+}
+
+fn has_record(node: &Shared) -> bool {
+    node.local.routing_table().cluster_version() >= ClusterVersion::SEVENTH
+}
+
+fn failure(name: &str, reason: &str) -> String {
+    format!("CONFIG SET failed (possibly related to argument '{name}') - {reason}")
+}
+
+/// Validates the changes, and returns those that have an effect.
+fn plan<'a>(
+    node: &Shared,
+    changes: &'a [(String, Bytes)],
+) -> Result<Vec<(&'a String, Change)>, String> {
     let settings = settings(node);
     let find = |name: &str| settings.iter().find(|setting| setting.name == name);
-    let failure = |name: &str, reason: &str| {
-        format!("CONFIG SET failed (possibly related to argument '{name}') - {reason}")
-    };
     // Validate all names, then all values, before changing anything.
     for (index, (name, _)) in changes.iter().enumerate() {
         if find(name).is_none() {
@@ -251,6 +262,15 @@ pub(crate) fn set(node: &Shared, changes: &[(String, Bytes)]) -> Result<(), Stri
             Err(reason) => return Err(failure(name, &reason)),
         }
     }
+    Ok(planned)
+}
+
+/// Applies all of the changes that are not for the cluster record, or none of them.
+///
+/// # Errors
+/// Returns the error text without the `ERR ` prefix.
+pub(crate) fn set(node: &Shared, changes: &[(String, Bytes)]) -> Result<(), String> {
+    let planned = plan(node, changes)?;
     // Apply the changes, and roll back the earlier ones if one fails.
     for (index, (name, change)) in planned.iter().enumerate() {
         if let Err(reason) = change.apply(node) {
@@ -259,6 +279,10 @@ pub(crate) fn set(node: &Shared, changes: &[(String, Bytes)]) -> Result<(), Stri
             }
             return Err(failure(name, &reason));
         }
+    }
+    if !has_record(node) {
+        let values = planned.iter().filter_map(|(_, change)| change.cluster_wide());
+        release_0_6::set_settings(node, values.collect_btree());
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_commands::command::settings::SettingValues;
 use kontiki_commands::command::users::Users;
 use kontiki_kv::Policy;
 use kontiki_routing::{Coordination, Message, RoutingTable};
@@ -115,6 +116,10 @@ impl ServerConfig for Shared {
         config_command::get(self, patterns)
     }
 
+    fn cluster_wide_changes(&self, changes: &[(String, Bytes)]) -> SettingValues {
+        config_command::cluster_wide_changes(self, changes)
+    }
+
     fn config_set(&self, changes: &[(String, Bytes)]) -> Result<(), String> {
         config_command::set(self, changes)
     }
@@ -127,11 +132,11 @@ impl AccessControl for Shared {
     }
 
     fn users(&self) -> Arc<Users> {
-        self.clients.users.users()
+        self.clients.pubsub.users.users()
     }
 
     fn users_version(&self) -> u64 {
-        self.clients.users.version()
+        self.clients.pubsub.users.version()
     }
 
     fn update_users(&self, users: Users, is_change: bool) {
@@ -147,11 +152,11 @@ impl AccessControl for Shared {
 
     fn log_denial(&self, denial: AclDenial) {
         let client = self.local.registry.list(&[denial.connection], None);
-        self.clients.users.log_denial(denial, client.trim_end().to_owned());
+        self.clients.acl_log.log_denial(denial, client.trim_end().to_owned());
     }
 
     fn acl_log(&self, args: &[Bytes]) -> Reply {
-        self.clients.users.execute_acl_log(args)
+        self.clients.acl_log.execute_acl_log(args)
     }
 }
 
@@ -182,9 +187,11 @@ impl ClientRegistry for Shared {
 
     fn set_pause(&self, pause: Option<Pause>) {
         self.clients.pauses.set(pause);
-        if pause.is_none() {
-            self.local.registry.wake_all();
-        }
+        self.local.registry.wake_all();
+    }
+
+    fn is_pause_in_effect(&self) -> bool {
+        self.local.registry.has_settled(self.clients.pauses.number())
     }
 }
 

@@ -1,7 +1,5 @@
 //! The Redis protocol front end.
 
-pub(crate) mod acl_changes;
-pub(crate) mod acl_refresh;
 pub(crate) mod config_command;
 pub(crate) mod control_message;
 pub(crate) mod host;
@@ -11,6 +9,7 @@ mod monitoring;
 pub(crate) mod notify_setting;
 pub(crate) mod output;
 mod rdb_download;
+pub(crate) mod release_0_6;
 pub(crate) mod session;
 pub(crate) mod stream;
 pub(crate) mod subscribers;

@@ -1,23 +1,12 @@
-//! The node's own part of pub/sub: settings, control messages and closed connections.
+//! The node's own part of pub/sub: control messages and closed connections.
 
-use kontiki_commands::EventFlags;
 use kontiki_routing::Message;
 
-use crate::input::Input;
 use crate::redis::control_message::ControlMessage;
 use crate::runtime::clock;
 use crate::shared::ClientServices;
 
 impl ClientServices {
-    /// Changes `notify-keyspace-events` cluster-wide, with immediate effect on this node.
-    pub(crate) fn change_events(&self, text: &str) -> Result<(), String> {
-        let flags = EventFlags::parse(text)
-            .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
-        self.pubsub.set_events(flags);
-        self.local.events.send(Input::SetEventFlags(flags));
-        Ok(())
-    }
-
     pub(crate) fn receive_control_message(&self, message: &Message) {
         match ControlMessage::decode(message) {
             Some(ControlMessage::MonitorSubscribe) => self.monitors.subscribe_peer(clock::now()),

@@ -3,17 +3,18 @@
 use super::LocalNode;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kontiki_commands::command::users::Users;
 use kontiki_driver::{ClientAction, ClientTables};
 use kontiki_session::cluster_view::ClusterView;
 use kontiki_session::{QueueBudget, Tracking};
 use tokio::sync::{Notify, Semaphore};
 
+use crate::clients::acl_log::AclLog;
 use crate::clients::backpressure::FlowControl;
 use crate::clients::monitors::Monitors;
 use crate::clients::output_limits::OutputLimits;
 use crate::clients::pause::Pauses;
 use crate::clients::publish_counts::PublishCounts;
-use crate::clients::users::UserCache;
 use crate::config::memory::Budgets;
 use crate::config::settings::LiveSettings;
 use crate::input::Input;
@@ -35,8 +36,8 @@ pub(crate) struct ClientServices {
     pub(crate) pauses: Pauses,
     /// The `MONITOR` clients.
     pub(crate) monitors: Monitors,
-    pub(crate) users: UserCache,
-    /// Signalled when a change of the users may have been missed.
+    pub(crate) acl_log: AclLog,
+    /// Signalled when a change of the users may have been missed, at cluster version 6.
     pub(crate) users_are_stale: Notify,
     pub(crate) publish_counts: PublishCounts,
 }
@@ -55,7 +56,7 @@ impl ClientServices {
             output_limits: Mutex::default(),
             pauses: Pauses::default(),
             monitors: Monitors::default(),
-            users: UserCache::default(),
+            acl_log: AclLog::default(),
             users_are_stale: Notify::new(),
             publish_counts: PublishCounts::default(),
         }
@@ -70,6 +71,7 @@ impl ClientServices {
             }
             ClientAction::Close(ids) => registry.kill_ids(&ids),
             ClientAction::Wake(ids) => registry.wake_ids(&ids),
+            ClientAction::UsersChanged(before) => self.close_revoked(&before),
             ClientAction::PollView => events.send(Input::PollView),
             ClientAction::Broadcast(message, skipped) => {
                 self.publish_counts.count_publish();
@@ -77,6 +79,16 @@ impl ClientServices {
             }
             _ => {}
         }
+    }
+
+    /// Closes the connections of deleted users, and of subscribers who have lost channels.
+    fn close_revoked(&self, before: &Users) {
+        let users = self.pubsub.users.users();
+        self.local.registry.kill_users(|name, is_subscriber| {
+            before.get(name.as_bytes()).is_some_and(|old| {
+                users.current(old).is_none_or(|user| is_subscriber && !user.covers_channels_of(old))
+            })
+        });
     }
 
     pub(crate) fn limits(&self) -> OutputLimits {

@@ -8,6 +8,7 @@ use kontiki_commands::command::Read;
 use kontiki_driver::{Call, Completion};
 use kontiki_health::StatusReport;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
+use kontiki_replica::EffectiveSettings;
 use kontiki_replica::health::ClusterHealth;
 use kontiki_replica::membership::AutoGroups;
 use kontiki_routing::{
@@ -35,8 +36,7 @@ pub(crate) struct LocalNode {
     pub(crate) incarnation: Incarnation,
     pub(crate) boot: u32,
     pub(crate) settings: LiveSettings,
-    /// The store-wide `maxmemory` limit.
-    limit: Mutex<Limit>,
+    cluster_wide: Mutex<EffectiveSettings>,
     pub(crate) audit: AuditLog,
     pub(crate) recorder: Recorder,
     pub(crate) registry: Registry,
@@ -143,7 +143,7 @@ impl LocalNode {
             ),
             connection_ids: ConnectionIds::default(),
             settings,
-            limit: Mutex::default(),
+            cluster_wide: Mutex::default(),
             events,
             metrics,
             published: PublishedState::default(),
@@ -268,19 +268,18 @@ impl LocalNode {
         }
     }
 
+    /// Returns the cluster-wide settings in effect.
+    pub(crate) fn cluster_wide(&self) -> EffectiveSettings {
+        *self.cluster_wide.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_cluster_wide(&self, settings: EffectiveSettings) {
+        *self.cluster_wide.lock().unwrap_or_else(PoisonError::into_inner) = settings;
+    }
+
     /// Returns the store-wide `maxmemory` limit.
     pub(crate) fn limit(&self) -> Limit {
-        *self.limit.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn set_limit(&self, limit: Limit) {
-        *self.limit.lock().unwrap_or_else(PoisonError::into_inner) = limit;
-    }
-
-    /// Changes `maxmemory` and `maxmemory-policy` cluster-wide, with immediate effect on this node.
-    pub(crate) fn change_limit(&self, limit: Limit) {
-        self.set_limit(limit);
-        self.events.send(Input::SetLimit(limit));
+        self.cluster_wide().limit
     }
 
     /// Counts the expired and evicted keys of applied entries, and their lookups since `before`.

@@ -146,6 +146,13 @@ impl Nodes {
         self.announce_at = now;
     }
 
+    /// Sends this node's info to a peer that was outdated, and may think the same of this node. It is
+    /// repeated soon, in case the connection is not up yet.
+    pub(crate) fn introduce_to(&mut self, peer: NodeId, now: Instant, frames: &mut Frames) {
+        frames.to(peer).info(&self.me);
+        self.announce_at = self.announce_at.min(now + silence::DOWN);
+    }
+
     /// Returns when [`Nodes::announce_if_due`] next has work to do.
     pub(crate) fn deadline(&self) -> Instant {
         self.announce_at

@@ -85,7 +85,9 @@ impl Core {
             }
         }
         self.context.gossip.routing_changed();
+        self.send_record_report(info.id);
         self.context.effects.push(Effect::Info(info));
+        self.refresh_settings();
         self.upgrade_cluster_version();
     }
 
@@ -216,6 +218,7 @@ impl Core {
             group.set_cluster_version(version);
             group.dispatch_pending(node);
         });
+        self.refresh_settings();
         self.context.gossip.routing_changed();
     }
 }

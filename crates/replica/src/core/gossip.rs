@@ -116,8 +116,9 @@ impl Core {
             summary.publish_count,
             summary.publish_count_before_restart,
         );
-        self.messaging.adopt_events(summary.events, &mut self.context);
-        self.adopt_limit(summary.limit);
+        if self.records.merge_gossiped(summary.limit, summary.events) {
+            self.on_gossiped_settings_changed();
+        }
         self.remote_keys.record(from, summary.keys);
         self.context.clock.advance(self.context.now, summary.log_time);
         // Compare before recording, so that a change across a restart is detected.
@@ -148,13 +149,14 @@ impl Core {
         let summary = Gossip {
             publish_count: self.messaging.pubsub.sent_count(to),
             publish_count_before_restart: self.messaging.pubsub.sent_before_restart(to),
-            events: self.messaging.pubsub.events(),
-            limit: self.maxmemory.setting(),
+            events: self.records.gossiped().events,
+            limit: self.records.gossiped().limit,
             keys: self.remote_keys.outgoing(to),
             ..self.context.gossip.summary(to, self.context.nodes.boot_id(), self.context.now)
         };
         // The count of published messages must not overtake them.
         self.context.frames.in_order(to).gossip(&summary);
+        self.send_record_report(to);
     }
 
     /// Sends gossip to all peers.

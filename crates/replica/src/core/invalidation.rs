@@ -3,7 +3,7 @@
 //! A node invalidates a key when it applies the change, or gets it from a change feed. A cross-group
 //! write could be answered before that, since participants apply it after the commit. On a node with
 //! tracking clients, its reply therefore waits for a replica of each participant: the local one, or
-//! a remote one, whose report precedes its answer.
+//! a remote one, whose report precedes its answer. A tracking client's `PING` waits for all groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,9 +12,10 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::txn::resolved::AwaitResolved;
 use kontiki_commands::{Body, Proposal};
-use kontiki_routing::{Caller, RequestBody, Response, Target};
+use kontiki_routing::{Caller, FIRST_GROUP, Failure, RequestBody, Response, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{CollectBTree, GroupId, Slot};
+use kontiki_values::Reply;
 
 use super::Core;
 use super::internal::InternalCaller;
@@ -25,14 +26,26 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct HeldReplies {
-    /// The replies by number, each with the number of replicas that it waits for.
-    replies: BTreeMap<u64, (usize, Caller, Response)>,
+    replies: BTreeMap<u64, HeldReply>,
+}
+
+#[derive(Debug)]
+struct HeldReply {
+    /// The number of replicas that it waits for.
+    awaited: usize,
+    caller: Caller,
+    /// A write's answer. Without one, the answer tells whether all replicas have caught up.
+    answer: Option<Response>,
+    is_complete: bool,
 }
 
 impl Core {
     /// Sets whether any client of this node has `CLIENT TRACKING` on.
     pub fn set_tracking(&mut self, has_tracking_clients: bool) {
-        self.messaging.has_tracking_clients = has_tracking_clients;
+        if self.messaging.has_tracking_clients != has_tracking_clients {
+            self.messaging.has_tracking_clients = has_tracking_clients;
+            self.broadcast_record_report();
+        }
     }
 
     /// Answers a request that another node has served. The participants of a write are then unknown.
@@ -58,22 +71,43 @@ impl Core {
         caller: Caller,
         answer: Response,
     ) {
-        let runs = self.context.gossip.configuration().into_iter().flat_map(|known| known.runs());
-        let mut slots: BTreeMap<GroupId, Slot> =
-            runs.filter_map(|(first, _, owner)| Some((owner?, first))).collect_btree();
+        self.hold_reply(|group| groups.contains(&group), caller, Some(answer));
+    }
+
+    /// Answers once this node has invalidated the keys of all acknowledged writes, or fails if it
+    /// cannot tell in time.
+    pub(super) fn answer_after_invalidations(&mut self, caller: Caller) {
+        self.hold_reply(|_| true, caller, None);
+    }
+
+    fn hold_reply(
+        &mut self,
+        is_awaited: impl Fn(GroupId) -> bool,
+        caller: Caller,
+        answer: Option<Response>,
+    ) {
+        let mut slots: BTreeMap<GroupId, Slot> = match self.context.gossip.configuration() {
+            Some(known) => {
+                known.runs().filter_map(|(first, _, owner)| Some((owner?, first))).collect_btree()
+            }
+            None if answer.is_none() => BTreeMap::from([(FIRST_GROUP, Slot::default())]),
+            None => BTreeMap::new(),
+        };
         // A group without a feed is probably down, unless there is no subscription yet.
         let awaits_all = !self.messaging.has_tracking_clients;
         slots.retain(|&group, _| {
-            groups.contains(&group)
+            is_awaited(group)
                 && (awaits_all
                     || self.context.replicas.serves(group)
                     || self.messaging.feed_subscriber.is_live(group))
         });
+        let mut held = HeldReply { awaited: slots.len(), caller, answer, is_complete: true };
         if slots.is_empty() || self.internal.len() >= self.config.waiting_max {
-            return self.answer(caller, answer);
+            held.is_complete = slots.is_empty();
+            return self.release_reply(held);
         }
         let (number, deadline) = (self.internal.next_number(), self.context.now + RESOLVE_TIMEOUT);
-        self.held_replies.replies.insert(number, (slots.len(), caller, answer));
+        self.held_replies.replies.insert(number, held);
         for (group, slot) in slots {
             let caller = self.internal.register(InternalCaller::HeldReply(number));
             let to = if self.context.replicas.serves(group) {
@@ -87,14 +121,21 @@ impl Core {
     }
 
     /// Records that one of the replicas for which a reply waits has caught up, or cannot.
-    pub(super) fn on_replica_resolved(&mut self, number: u64) {
-        match self.held_replies.replies.remove(&number) {
-            Some((1, caller, answer)) => self.answer(caller, answer),
-            Some((count, caller, answer)) => {
-                self.held_replies.replies.insert(number, (count - 1, caller, answer));
-            }
-            None => {}
+    pub(super) fn on_replica_resolved(&mut self, number: u64, has_caught_up: bool) {
+        let Some(mut held) = self.held_replies.replies.remove(&number) else { return };
+        (held.awaited, held.is_complete) = (held.awaited - 1, held.is_complete && has_caught_up);
+        match held.awaited {
+            0 => self.release_reply(held),
+            _ => drop(self.held_replies.replies.insert(number, held)),
         }
+    }
+
+    fn release_reply(&mut self, HeldReply { caller, answer, is_complete, .. }: HeldReply) {
+        let verdict = match is_complete {
+            true => Response::Reply(Reply::Ok),
+            false => Response::Failed(Failure::Unavailable),
+        };
+        self.answer(caller, answer.unwrap_or(verdict));
     }
 }
 

@@ -1,13 +1,13 @@
 //! The entry points of [messaging](crate::messaging), and the parts of it that involve gossip.
 
-use kontiki_commands::{EventFlags, KeyEvent, TxnId};
+use kontiki_commands::{KeyEvent, TxnId};
 use kontiki_kv::ChangedKeys;
 use kontiki_routing::Message;
 use kontiki_types::{GroupId, Index, NodeId};
 
 use super::Core;
 use crate::effect::Effect;
-use crate::peer::{BootId, EventSetting, Published};
+use crate::peer::{BootId, Published};
 
 impl Core {
     /// Publishes the keyspace notifications and messages of locally applied entries. Call it before
@@ -37,11 +37,6 @@ impl Core {
         self.messaging.messages_sent(&self.context)
     }
 
-    /// Returns the setting `notify-keyspace-events` with its version.
-    pub fn event_setting(&self) -> EventSetting {
-        self.messaging.event_setting()
-    }
-
     /// Subscribes to the changes of the groups that this node does not serve, for a client that is
     /// about to start tracking. A peer's reply precedes its replies to later messages.
     pub fn subscribe_to_changes(&mut self) {
@@ -64,13 +59,6 @@ impl Core {
         changed: ChangedKeys,
     ) {
         self.messaging.keys_changed(group, after, upto, txn, changed, &mut self.context);
-    }
-
-    /// Changes `notify-keyspace-events` for the whole cluster.
-    pub fn set_events(&mut self, flags: EventFlags) {
-        self.messaging.pubsub.set_events(flags);
-        self.context.effects.push(Effect::Events(flags));
-        self.broadcast_gossip();
     }
 
     pub(super) fn on_published(&mut self, from: NodeId, published: Published) {

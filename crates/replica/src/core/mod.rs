@@ -15,6 +15,7 @@ mod internal;
 mod invalidation;
 mod libraries;
 mod messaging;
+mod record;
 mod replicas;
 mod resources;
 mod routing;
@@ -29,7 +30,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::Limit;
+use kontiki_commands::command::settings::SettingValues;
 use kontiki_raft::{Config, Recovered};
 use kontiki_routing::{Caller, NodeInfo, Response};
 #[cfg(feature = "plants")]
@@ -49,6 +50,7 @@ use crate::messaging::Messaging;
 use crate::peer::{
     EventSetting, Frame, FrameError, LimitSetting, Notice, PeerMessage, SeenFrames, info_frame,
 };
+use crate::record::{EffectiveSettings, GossipedSettings, RecordCache};
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
 use crate::routed_request::{Returned, Routed};
 use crate::routing::{Forwarder, Router, WriteBatcher};
@@ -92,9 +94,9 @@ pub struct CoreSettings {
     pub group: GroupConfig,
     /// The size of the chunks in which a large write is sent and logged.
     pub chunk_bytes: usize,
-    /// `maxmemory`, until an operator changes it on any node.
-    pub limit: Limit,
-    /// `notify-keyspace-events`. A higher version on any node overrides it.
+    /// The cluster-wide settings in the node's configuration.
+    pub files: SettingValues,
+    /// `notify-keyspace-events`, as stored at cluster version 6.
     pub events: EventSetting,
     /// The previous boot's [`Core::messages_sent`]. Peers without a count disconnect their subscribers.
     pub messages_before_restart: Vec<(NodeId, u64)>,
@@ -111,7 +113,7 @@ impl CoreSettings {
             tombstones: Vec::new(),
             group: GroupConfig::default(),
             chunk_bytes: 1 << 20,
-            limit: Limit::default(),
+            files: SettingValues::new(),
             events: EventSetting::default(),
             messages_before_restart: Vec::new(),
             spreads_coordinators_eagerly: false,
@@ -131,6 +133,7 @@ pub struct Core {
     context: CoreContext,
     control: ControlPlane,
     messaging: Messaging,
+    records: RecordCache,
 
     // The local replicas.
     failure_detector: FailureDetector,
@@ -175,11 +178,15 @@ impl Core {
     pub fn new(settings: CoreSettings) -> Self {
         let nodes = Nodes::new(settings.me, settings.peers);
         let messaging = Messaging::new(nodes.boot_id(), settings.messages_before_restart);
+        let limit =
+            LimitSetting { version: 0, limit: EffectiveSettings::of(&settings.files).limit };
+        let gossiped = GossipedSettings { limit, events: settings.events, replicas: None };
         let mut core = Self {
             config: settings.group,
             context: CoreContext::new(nodes, Replicas::new(settings.tombstones)),
             control: ControlPlane::default(),
             messaging,
+            records: RecordCache::new(settings.files, gossiped),
             chunk_bytes: settings.chunk_bytes.max(1),
             #[cfg(feature = "plants")]
             stopped: Duration::ZERO,
@@ -203,8 +210,7 @@ impl Core {
             queues: Queues::default(),
         };
         core.contention.is_eager = settings.spreads_coordinators_eagerly;
-        core.adopt_limit(LimitSetting { version: 0, limit: settings.limit });
-        core.messaging.adopt_events(settings.events, &mut core.context);
+        core.refresh_settings();
         core
     }
 
@@ -243,6 +249,7 @@ impl Core {
             if self.context.nodes.is_outdated(from) {
                 return Ok(());
             }
+            self.context.nodes.introduce_to(from, self.context.now, &mut self.context.frames);
         }
         if !self.context.nodes.record_contact(from, wall, self.context.now) {
             self.context.gossip.routing_changed();
@@ -270,6 +277,7 @@ impl Core {
         // Whether this is the first copy of the frame. Computed lazily, since only forwarded
         // requests are deduplicated.
         let mut is_first = None;
+        let mut has_peers_record = true;
         while !self.control.fence.is_stale() {
             let Some(message) = frame.next_message()? else { break };
             match message {
@@ -313,6 +321,11 @@ impl Core {
                     }
                     self.on_forwarded_request(from, request);
                 }
+                PeerMessage::Record(message) => {
+                    has_peers_record &= self.on_record_message(from, message);
+                }
+                // The request is sent again, by when the record has arrived.
+                PeerMessage::Response(..) if !has_peers_record => {}
                 PeerMessage::Response(forwarded_id, answer) => {
                     self.on_forwarded_answer(from, forwarded_id, answer)
                 }
@@ -385,6 +398,7 @@ impl Core {
             self.report_load();
             self.gossip_usage();
             self.upgrade_cluster_version();
+            self.refresh_settings();
         }
     }
 
@@ -520,6 +534,7 @@ impl Core {
             frames: &mut self.context.frames,
             effects: &mut self.context.effects,
             has_tracking_clients: self.messaging.has_tracking_clients,
+            tracking_peers: &self.records.tracking_peers,
             reads_are_slow: self.forwarder.reads_are_slow(),
             is_store_full: self.maxmemory.is_full(),
             leader_changes: &mut self.queues.leader_changes,

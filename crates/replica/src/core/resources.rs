@@ -1,7 +1,6 @@
 //! Limits on memory, disk space and background I/O that span a node's groups.
 
 use bytes::Bytes;
-use kontiki_kv::Limit;
 use kontiki_raft::StorageSpace;
 use kontiki_types::GroupId;
 
@@ -9,27 +8,13 @@ use super::Core;
 use crate::cluster::disk_space;
 use crate::effect::Effect;
 use crate::group::{Group, LogRetention};
-use crate::peer::{GroupUsage, LimitSetting};
+use crate::peer::GroupUsage;
 
 /// The log budget of a full disk. The rest of the log is space that deletions could not free.
 const FULL_DISK_LOG_BYTES: u64 = 8 << 20;
 
 // Memory.
 impl Core {
-    /// Changes the limit for the whole cluster.
-    pub fn set_limit(&mut self, limit: Limit) {
-        let version = self.maxmemory.setting().version + 1;
-        self.adopt_limit(LimitSetting { version, limit });
-        self.broadcast_gossip();
-    }
-
-    /// Adopts a limit if it is newer than the current one.
-    pub(super) fn adopt_limit(&mut self, setting: LimitSetting) {
-        if self.maxmemory.adopt(setting) {
-            self.context.effects.push(Effect::Limit(setting.limit));
-        }
-    }
-
     /// Records the size of a group's keys, as of the entries that were reported as applied.
     pub fn record_size(&mut self, group: GroupId, size: u64) {
         self.maxmemory.record_size(group, size, &self.context.replicas);

@@ -33,7 +33,7 @@ use super::Core;
 use super::internal::InternalCaller;
 use crate::effect::Effect;
 use crate::group::{Group, SCRIPT_TIMEOUT, staging_time};
-use crate::peer::{ForwardedAnswer, Subject};
+use crate::peer::{ForwardedAnswer, RecordMessage, Subject};
 use crate::routed_request::{ReturnReason, Returned, Routed, needs_leader, timeout_failure};
 use crate::routing::forwarding::InFlight;
 use crate::txn::messages::StepResult;
@@ -66,6 +66,11 @@ impl Core {
         let request = match request {
             RequestBody::Read(read @ Read::Wait { .. }) => {
                 return self.register_blocked(to, caller, read);
+            }
+            RequestBody::Read(read)
+                if matches!(to, Target::Replica(_)) && self.intercept_local_read(caller, &read) =>
+            {
+                return;
             }
             request => request,
         };
@@ -239,7 +244,12 @@ impl Core {
                 };
                 // A later answer that overtook this one would make the gateway repeat its read.
                 let subject = (Subject::Answer(forwarded_id), answer.bytes_max());
-                self.context.frames.send_in_order(node, subject, self.context.now, |frame| {
+                let frames = &mut self.context.frames;
+                let required = self.records.required_by(node, forwarded_id.boot_id, frames);
+                frames.send_in_order(node, subject, self.context.now, |frame| {
+                    required
+                        .into_iter()
+                        .for_each(|version| frame.record(&RecordMessage::Required { version }));
                     frame.answer(forwarded_id, &answer)
                 });
             }
@@ -250,7 +260,9 @@ impl Core {
             }
             Some(InternalCaller::KeyQuery(group, key)) => self.on_key_counts(group, &key, answer),
             Some(InternalCaller::WatchReset(group)) => self.renew_watches(group),
-            Some(InternalCaller::HeldReply(number)) => self.on_replica_resolved(number),
+            Some(InternalCaller::HeldReply(number)) => {
+                self.on_replica_resolved(number, matches!(answer, Response::Reply(_)))
+            }
             Some(InternalCaller::Coordinator(group, ticket)) => {
                 let result = match answer {
                     Response::Reply(reply) => StepResult::Reply(reply),
@@ -345,7 +357,9 @@ impl Core {
                     return self.dismiss_waiters(group, &key);
                 }
                 Some(InternalCaller::WatchReset(group)) => return self.renew_watches(group),
-                Some(InternalCaller::HeldReply(number)) => return self.on_replica_resolved(number),
+                Some(InternalCaller::HeldReply(number)) => {
+                    return self.on_replica_resolved(number, false);
+                }
                 Some(InternalCaller::Coordinator(from, ticket)) => match reason {
                     ReturnReason::Closed(..) | ReturnReason::NotAdmitted => {
                         return self.on_step_result(from, ticket, StepResult::Returned);

@@ -53,7 +53,10 @@ impl Group {
             return self.admit_step(*step, request, queued.proposal, node);
         }
         // Only a gateway of the previous release names a predecessor.
-        if request.after.is_some_and(|after| self.leading.is_queued((request.client, after))) {
+        if request
+            .predecessor()
+            .is_some_and(|after| self.leading.is_queued((request.client, after)))
+        {
             return Admission::Later;
         }
         // The coordinator stages the effects of its requests instead.

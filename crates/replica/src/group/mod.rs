@@ -149,6 +149,8 @@ pub(crate) struct GroupContext<'a> {
     pub(crate) txn_outputs: &'a mut VecDeque<TxnOutput>,
     pub(crate) contention: &'a mut Contention,
     pub(crate) has_tracking_clients: bool,
+    /// The peers with such clients.
+    pub(crate) tracking_peers: &'a [NodeId],
     /// Whether reads are disk-bound, and worth prefetching.
     pub(crate) reads_are_slow: bool,
     /// Whether the store exceeds `maxmemory` and cannot evict.
@@ -595,6 +597,10 @@ impl Group {
         self.wake_waiters(node);
         self.begin_batches(node);
         self.forget_if_due(node);
+        // Their invalidations must not wait for the next append to bring the commit index.
+        for &peer in node.tracking_peers {
+            self.raft.commit_is_awaited(peer, self.leading.handoffs.proposed);
+        }
         while let Some(output) = self.raft.poll(node.now) {
             self.handle_output(output, node);
         }

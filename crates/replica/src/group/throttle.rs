@@ -161,7 +161,7 @@ mod tests {
             seq: Seq(1),
             low: Seq(1),
             deadline: LogTime(1),
-            after: None,
+            precondition: None,
             slot,
             command: command.into(),
         };

@@ -1,6 +1,6 @@
 //! Store-wide enforcement of `maxmemory`.
 //!
-//! The setting is gossiped, and the last writer wins. A node learns a group's size from its own
+//! The limit is part of the cluster record. A node learns a group's size from its own
 //! replica and from the group's leader. When the total exceeds the limit, each leader evicts down
 //! to a [quota](usage). When nothing can be evicted, the store is full and leaders
 //! reject writes that need memory. Sizes arrive with a delay, so the store can exceed the limit by
@@ -16,7 +16,7 @@ use kontiki_shard::Configuration;
 use kontiki_types::{CollectBTree, GroupId};
 
 use crate::cluster::Nodes;
-use crate::peer::{Frames, GroupUsage, LimitSetting};
+use crate::peer::{Frames, GroupUsage};
 use crate::replicas::Replicas;
 use usage::Usage;
 
@@ -26,8 +26,7 @@ const REPORT_FRACTION: u64 = 64;
 /// The state of `maxmemory` enforcement at one node.
 #[derive(Debug, Default)]
 pub(crate) struct MaxMemory {
-    /// The store-wide setting. Last writer wins.
-    setting: LimitSetting,
+    limit: Limit,
     usage: Usage,
     /// The usage that peers were last sent, of groups led here.
     reported: BTreeMap<GroupId, GroupUsage>,
@@ -52,10 +51,6 @@ pub(crate) struct Evaluation {
 }
 
 impl MaxMemory {
-    pub(crate) fn setting(&self) -> LimitSetting {
-        self.setting
-    }
-
     /// Returns whether the store exceeds the limit and cannot evict.
     pub(crate) fn is_full(&self) -> bool {
         self.is_full
@@ -64,18 +59,15 @@ impl MaxMemory {
     /// Returns whether all reads must go to the leader, because the eviction policy needs access
     /// statistics.
     pub(crate) fn tracks_access(&self) -> bool {
-        self.setting.limit.policy.counts_uses().is_some()
+        self.limit.policy.counts_uses().is_some()
     }
 
-    /// Adopts a setting if it is newer than the current one. Returns whether it was.
-    pub(crate) fn adopt(&mut self, setting: LimitSetting) -> bool {
-        let is_newer = self.setting < setting;
-        if is_newer {
+    pub(crate) fn set_limit(&mut self, limit: Limit) {
+        if self.limit != limit {
             // Replicas report their sizes again, and another policy may find other victims.
             *self =
-                Self { setting, is_full: self.is_full, needs_evaluation: true, ..Self::default() };
+                Self { limit, is_full: self.is_full, needs_evaluation: true, ..Self::default() };
         }
-        is_newer
     }
 
     /// Records the size of a local replica's keys, as of its applied index.
@@ -133,7 +125,7 @@ impl MaxMemory {
         if !std::mem::take(&mut self.needs_evaluation) {
             return None;
         }
-        let Limit { bytes, policy } = self.setting.limit;
+        let Limit { bytes, policy } = self.limit;
         let limit = if bytes == 0 { u64::MAX } else { bytes };
         let excess = self.usage.excess(limit);
         let is_over_limit = excess > 0;
@@ -164,8 +156,7 @@ impl MaxMemory {
     /// Returns the usage changes that cannot wait for the next gossip interval: large ones, those
     /// that took the store across `limit`, and decreases without which peers might think that it is.
     fn take_urgent_changes(&mut self, has_crossed: bool, limit: u64) -> Vec<GroupUsage> {
-        let (step, tolerance) =
-            (self.setting.limit.bytes / REPORT_FRACTION, self.usage.tolerance(limit));
+        let (step, tolerance) = (self.limit.bytes / REPORT_FRACTION, self.usage.tolerance(limit));
         let changed = std::mem::take(&mut self.changed);
         let is_urgent = |usage: &GroupUsage| {
             let Some(reported) = self.reported.get(&usage.group) else { return true };
@@ -186,7 +177,7 @@ impl MaxMemory {
         nodes: &Nodes,
         frames: &mut Frames,
     ) {
-        if self.setting.limit.bytes == 0 {
+        if self.limit.bytes == 0 {
             return;
         }
         if let Some(configuration) = configuration {

@@ -13,7 +13,6 @@ use crate::context::CoreContext;
 use crate::effect::Effect;
 use crate::group::Group;
 use crate::ownership::CONTROLLER;
-use crate::peer::EventSetting;
 
 impl Messaging {
     pub(crate) fn publish(
@@ -41,7 +40,7 @@ impl Messaging {
             if is_proposer { self.peers_outside(configuration, context) } else { Vec::new() };
         // A new replica replays entries whose events its node has received from their proposers.
         let is_local = is_member || is_proposer;
-        let (flags, mut entries) = (self.pubsub.events().flags, Vec::new());
+        let (flags, mut entries) = (self.events, Vec::new());
         for event in events {
             let Some(publication) = Publication::from_event(event) else {
                 let messages = Message::from_event(event, flags).filter(|_| is_local);
@@ -87,7 +86,7 @@ impl Messaging {
         replica: &Group,
         context: &CoreContext,
     ) -> Vec<NodeId> {
-        let notifies = self.pubsub.events().flags != EventFlags::NONE && group != CONTROLLER;
+        let notifies = self.events != EventFlags::NONE && group != CONTROLLER;
         match (notifies || replica.has_published()) && replica.may_have_unapplied_proposals() {
             true => self.peers_outside(replica.consensus().membership(), context),
             false => Vec::new(),
@@ -114,16 +113,5 @@ impl Messaging {
             peers.remove(&node);
         }
         peers.into_iter().map(|peer| (peer, self.pubsub.addressed_count(peer))).collect()
-    }
-
-    pub(crate) fn event_setting(&self) -> EventSetting {
-        self.pubsub.events()
-    }
-
-    /// Adopts a `notify-keyspace-events` setting if it is newer than the current one.
-    pub(crate) fn adopt_events(&mut self, setting: EventSetting, context: &mut CoreContext) {
-        if self.pubsub.adopt_events(setting) {
-            context.effects.push(Effect::Events(setting.flags));
-        }
     }
 }

@@ -4,6 +4,7 @@
 mod delivery;
 mod feeds;
 
+use kontiki_commands::EventFlags;
 use kontiki_types::NodeId;
 
 use crate::change_feed::{Publisher, Subscriber};
@@ -17,6 +18,8 @@ pub(crate) struct Messaging {
     pub(crate) feed_subscriber: Subscriber,
     /// Whether any client of this node has `CLIENT TRACKING` on.
     pub(crate) has_tracking_clients: bool,
+    /// The enabled keyspace notifications.
+    pub(crate) events: EventFlags,
 }
 
 impl Messaging {
@@ -27,6 +30,12 @@ impl Messaging {
             pubsub.set_sent_before_restart(peer, sent);
         }
         let (feed_publisher, feed_subscriber) = Default::default();
-        Self { pubsub, feed_publisher, feed_subscriber, has_tracking_clients: false }
+        Self {
+            pubsub,
+            feed_publisher,
+            feed_subscriber,
+            has_tracking_clients: false,
+            events: EventFlags::NONE,
+        }
     }
 }

@@ -132,7 +132,8 @@ impl World {
         let deadline = LogTime(self.now + 1000);
         let (seq, low) = (Seq(self.seq), Seq(self.seq));
         let (slot, command) = (write.home_slot(), command.into());
-        let request = WriteRequest { client, seq, low, deadline, after: None, slot, command };
+        let request =
+            WriteRequest { client, seq, low, deadline, precondition: None, slot, command };
         match self.write(group, &Proposal::write(LogTime(0), request).to_bytes()) {
             WriteVerdict::Done(reply) => Some(reply),
             WriteVerdict::Closed { .. } => None,

@@ -38,7 +38,7 @@ impl Group {
             seq: Seq(self.seq),
             low: Seq(self.seq),
             deadline: LogTime(1000),
-            after: None,
+            precondition: None,
             slot: write.home_slot(),
             command: command.into(),
         };

@@ -16,6 +16,7 @@ mod gossip;
 mod locks;
 mod notice;
 mod published;
+mod record;
 mod usage;
 
 use core::ops::Range;
@@ -42,6 +43,7 @@ pub(crate) use frames::Frames;
 pub use gossip::{BootId, EventSetting, Gossip, Leaderships, LedGroup, LimitSetting};
 pub(crate) use notice::Notice;
 pub use published::Published;
+pub(crate) use record::{RecordMessage, RecordReport};
 pub use usage::GroupUsage;
 
 /// The frame format version of this release.
@@ -105,6 +107,8 @@ pub enum PeerMessage {
     Fragment(Fragment),
     /// A message of the change feeds.
     Feed(FeedMessage),
+    /// A message about the cluster record.
+    Record(RecordMessage),
 }
 
 /// An error decoding a frame.
@@ -151,6 +155,7 @@ const NOTICE: u8 = 17;
 const VIEW_PACKET: u8 = 18;
 const FRAGMENT: u8 = 19;
 const FEED: u8 = 20;
+const RECORD: u8 = 21;
 
 /// The version of the encoding of membership messages.
 const MEMBERSHIP_FORMAT: u8 = 1;
@@ -460,6 +465,7 @@ impl Frame {
             VIEW_PACKET => PeerMessage::ViewPacket(self.copy_until(end)),
             FRAGMENT => self.fragment(end)?,
             FEED => self.feed(end)?,
+            RECORD => PeerMessage::Record(self.versioned(record::FORMAT, end)?),
             _ => return self.malformed("unknown kind of message"),
         };
         self.offset = end;

@@ -1,6 +1,7 @@
 //! Tests that every node delivers each keyspace notification once, with or without a local replica.
 
 use kontiki_commands::EventFlags;
+use kontiki_commands::command::settings::Setting;
 use kontiki_routing::{RequestBody, Target};
 use kontiki_types::{NodeId, Slot};
 
@@ -21,7 +22,10 @@ fn each_event_is_delivered_once_across_leader_change() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
     world.wait_for_leaders(&[1]);
     let flags = EventFlags::parse("K$").expect("valid flags");
-    world.core(4).set_events(flags);
+    for node in 1..=4 {
+        let files = [(Setting::NotifyKeyspaceEvents, flags.bits().into())];
+        world.core(node).set_setting_files(files.into());
+    }
     world.until("all nodes have the setting", |world| {
         world.nodes.values().all(|node| node.events == flags)
     });

@@ -494,7 +494,7 @@ impl World {
                 node.core.entries_read(group, to, from, Vec::new().into());
             }
             Effect::BuildSnapshot { group } => node.core.snapshot_built(group, None),
-            Effect::Events(flags) => node.events = flags,
+            Effect::Settings(settings) => node.events = settings.events,
             Effect::Publish(message) => {
                 let parts = [message.channel, message.payload];
                 node.delivered
@@ -567,7 +567,7 @@ pub fn session(
         seq: Seq(seq),
         low: Seq(1),
         deadline: LogTime(world.wall().0 + 30_000),
-        after: after.map(Seq),
+        precondition: after.map(Seq).map(kontiki_commands::Precondition::After),
         slot: Slot::of(key.as_bytes()),
         command: command.into(),
     };

@@ -64,6 +64,10 @@ impl ClientCommand {
         outcome
     }
 
+    pub(crate) fn is_pause(&self) -> bool {
+        matches!(self, Self::Pause { .. })
+    }
+
     /// Returns whether the command names one connection, which is in `registry`.
     pub(crate) fn is_local(&self, registry: &dyn ClientRegistry) -> bool {
         match *self {

@@ -8,6 +8,7 @@ use kontiki_types::{ClientId, Instant, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 
 use super::operation::Operation;
+use super::rights::Permit;
 
 /// The time after which a command counts as blocked at the end of input, even if no leader has
 /// answered it.
@@ -38,6 +39,8 @@ pub(crate) struct Blocked {
     /// Whether the latest attempt covers all keys, and started after `final_reply` was set. It ends the
     /// command: on a busy queue, further reads could find other clients' elements forever.
     pub(super) is_last_attempt: bool,
+    /// `None` for the user `default`.
+    pub(super) permit: Option<Box<Permit>>,
 }
 
 /// A set of keys that share a registration, because one group owns them.
@@ -128,6 +131,7 @@ impl Blocked {
             has_polled: false,
             final_reply: None,
             is_last_attempt: false,
+            permit: None,
         }
     }
 

@@ -10,6 +10,7 @@
 //! - A timeout is reported only after a linearizable read of all keys, or an attempt on all keys, has
 //!   started after the deadline and found nothing.
 
+use kontiki_commands::STALE_RIGHTS;
 use kontiki_commands::command::streams::{XReadGroup, combine_xreads};
 use kontiki_commands::command::{Blocking, Parsed, Read};
 use kontiki_routing::{Failure, Request, RequestBody, Response, Target};
@@ -256,6 +257,13 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
+        // A write's answer must not be dropped. Its group has checked its rights.
+        if blocked.permit.is_some()
+            && blocked.attempts.iter().all(|attempt| matches!(attempt, Parsed::Read(_)))
+            && let Err(refusal) = self.renew_blocked_permit(&mut blocked, host)
+        {
+            return blocked.into_state(Some(refusal), requests);
+        }
         if let PendingOp::Txn { first, .. } = blocked.pending
             && (first..first + OPERATION_TICKETS).contains(&ticket)
         {
@@ -279,6 +287,17 @@ impl Connection {
             },
         };
         blocked.into_state(reply, requests)
+    }
+
+    /// Checks a blocked command against its user's current rights, which its next writes then carry.
+    fn renew_blocked_permit(
+        &mut self,
+        blocked: &mut Blocked,
+        host: &dyn Host,
+    ) -> Result<(), Reply> {
+        let stamp = blocked.permit.as_mut().map(|permit| permit.renew(&mut self.client, host));
+        self.request_ids.rights = stamp.transpose()?.flatten();
+        Ok(())
     }
 
     fn on_txn_attempt_answer(
@@ -349,6 +368,8 @@ impl Connection {
             Response::Reply(Reply::Nil | Reply::NilArray) => {
                 blocked.has_polled = blocked.attempts[0].data::<XReadGroup>().is_some();
             }
+            // The next attempt checks the rights again.
+            Response::Reply(reply) if reply == STALE_RIGHTS => {}
             // The attempt had no effect. Wait for the next leader.
             Response::Failed(Failure::Unavailable | Failure::NotHere) => {}
             answer => return Some(into_reply(answer)),
@@ -427,6 +448,9 @@ impl Connection {
             blocked.paused_until = pause.map(|pause| pause.until);
             if pause.is_some() {
                 return None;
+            }
+            if let Err(refusal) = self.renew_blocked_permit(blocked, host) {
+                return Some(refusal);
             }
             return self.start_attempt(blocked, part, attempt, host, requests);
         }

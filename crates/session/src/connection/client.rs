@@ -6,6 +6,7 @@ pub(crate) mod auth;
 
 use std::sync::Arc;
 
+use kontiki_commands::RightsStamp;
 use kontiki_commands::command::users::User;
 use kontiki_resp::Protocol;
 use kontiki_types::DATABASES;
@@ -38,6 +39,8 @@ struct Login {
     /// The version of the node's user cache before the user was last looked up; `None` until the
     /// first command.
     version: Option<u64>,
+    /// The stamp of that lookup, unless the store has no cluster record.
+    stamp: Option<RightsStamp>,
 }
 
 impl ClientState {

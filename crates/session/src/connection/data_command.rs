@@ -5,8 +5,10 @@ use kontiki_commands::command::{Parsed, Write};
 use kontiki_routing::RoutingTable;
 use kontiki_types::{GroupId, Slot};
 
+use super::rights::Permit;
+
 /// A parsed command on keys, or an `EXEC`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct DataCommand {
     pub(crate) command: Parsed,
     /// The slot that all its keys share, if any.
@@ -19,6 +21,8 @@ pub(crate) struct DataCommand {
     pub(crate) weight: usize,
     /// Whether it may share a request with other commands.
     pub(crate) may_join_run: bool,
+    /// `None` for the user `default`.
+    pub(crate) permit: Option<Box<Permit>>,
 }
 
 /// The group that owns all of a command's slots, with the first of them.
@@ -86,5 +90,14 @@ pub(crate) fn transaction(write: &Write) -> Option<&[Parsed]> {
             Some(commands)
         }
         _ => None,
+    }
+}
+
+/// Returns whether a command is a read, or an `EXEC` of reads.
+pub(crate) fn is_read_only(command: &Parsed) -> bool {
+    match command {
+        Parsed::Read(_) => true,
+        Parsed::Write(Write::Exec { commands, .. }) => commands.iter().all(is_read_only),
+        Parsed::Write(_) => false,
     }
 }

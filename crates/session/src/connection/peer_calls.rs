@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use kontiki_types::NodeId;
+use kontiki_values::Reply;
 
+use super::reply::errors::error;
 use crate::cluster_view::{CallId, CallStatus, ClientCommand, ClusterView, CommandOutcome};
 use crate::host::PubSub;
 
@@ -25,8 +26,8 @@ pub(crate) enum Broadcast {
     Parked(CallId, Vec<Bytes>),
     /// The command is executing, and has yet to use these outcomes.
     Answered(VecDeque<(ClientCommand, CommandOutcome)>),
-    /// The command must fail, because this reachable node has not responded.
-    Failed(NodeId),
+    /// The command must fail with this error, because a node has not done its part.
+    Failed(Reply),
 }
 
 impl Broadcast {
@@ -40,7 +41,13 @@ impl Broadcast {
         let next = match with_view(host, |view| view.take_call(*call))? {
             CallStatus::Pending => return None,
             CallStatus::Done(outcomes) => Self::Answered(outcomes.into()),
-            CallStatus::TimedOut(node) => Self::Failed(node),
+            CallStatus::TimedOut(node) => Self::Failed(error(&format!(
+                "ERR no response from node {node}; the command may have taken effect on some nodes"
+            ))),
+            CallStatus::NotPaused => Self::Failed(error(
+                "ERR the clients are paused, but earlier commands are still unanswered, and may yet \
+                 take effect",
+            )),
         };
         let args = std::mem::take(args);
         *self = next;

@@ -47,11 +47,17 @@ pub(crate) struct MonitorLine {
 }
 
 /// The local commands that execute once their `EXEC` has succeeded.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct PostCommit {
     pub(crate) commands: Vec<LocalCommand>,
     /// The keys that the transaction reads, if the commands may turn on tracking.
     pub(crate) read_keys: Vec<Bytes>,
+    /// The replies of those that have executed, with their positions.
+    pub(crate) replies: Vec<(usize, Reply)>,
+    /// The outcome of writing the first command's cluster-wide settings, once it is known.
+    pub(crate) settings_outcome: Option<Reply>,
+    /// Whether the execution has begun.
+    pub(crate) has_begun: bool,
     /// Whether the other nodes have been sent their part.
     pub(crate) has_called_peers: bool,
 }

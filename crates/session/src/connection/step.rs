@@ -8,6 +8,7 @@ use kontiki_values::Reply;
 use super::blocked::Blocked;
 use super::cluster::slot_map::SlotMapKind;
 use super::plan::Plan;
+use super::rights::Permit;
 use super::side_effects::DeferredAction;
 
 /// The result of interpreting a command.
@@ -24,6 +25,8 @@ pub(crate) enum DispatchStep {
         command: Parsed,
         slot: Option<Slot>,
         may_join_run: bool,
+        /// The permit of an `EXEC`. That of any other command follows from its arguments.
+        permit: Option<Box<Permit>>,
     },
     /// A local command that needs stored state.
     Request(Plan, Option<Box<Continuation>>),
@@ -35,6 +38,23 @@ pub(crate) enum DispatchStep {
 pub(crate) enum Continuation {
     Watch(Vec<Bytes>),
     Users(AwaitingUsers),
+    /// The write of cluster-wide settings, for this command.
+    Settings(SettingsCommand),
+    /// The wait for a change of the settings to be in effect everywhere.
+    SettingsSpread(SettingsCommand),
+    /// The wait for a change of the users to be in effect everywhere, with the reply that follows.
+    UsersSpread(Reply),
+    /// A tracking client's `PING`, with its reply.
+    Ping(Reply),
+}
+
+/// A command that changes cluster-wide settings.
+#[derive(Debug)]
+pub(crate) enum SettingsCommand {
+    /// `CONFIG SET`, with its arguments.
+    ConfigSet(Vec<Bytes>),
+    /// An `EXEC` that has committed, with its reply.
+    Exec(Reply),
 }
 
 /// A command whose request for the users is in flight.
@@ -44,4 +64,6 @@ pub(crate) struct AwaitingUsers {
     /// `AccessControl::users_version` when the request was sent.
     pub(crate) cache_version: u64,
     pub(crate) is_write: bool,
+    /// Whether the request is a read in another group, and not one of the users' key.
+    pub(crate) is_elsewhere: bool,
 }

@@ -300,7 +300,7 @@ fn low_water_mark_rises_with_answers() {
     client.requests.clear();
     client.send("SET k 2");
     let writes = client.writes();
-    assert_eq!((writes[0].seq, writes[0].low, writes[0].after), (Seq(2), Seq(2), None));
+    assert_eq!((writes[0].seq, writes[0].low, writes[0].precondition), (Seq(2), Seq(2), None));
     assert_eq!(writes[0].deadline, LogTime(1_000_000 + RETENTION_MILLIS));
 }
 

@@ -22,7 +22,7 @@ pub trait AccessControl {
         0
     }
 
-    /// Caches `users` if they are newer. `is_change` means that this client modified them, so the
+    /// Caches `users` if they are newer, unless the node has a cluster record. `is_change` means that this client modified them, so the
     /// other nodes must be notified.
     fn update_users(&self, users: Users, is_change: bool) {
         let _ = (users, is_change);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_commands::command::settings::SettingValues;
 
 /// The node's settings.
 pub trait ServerConfig {
@@ -32,7 +33,14 @@ pub trait ServerConfig {
     /// Returns the settings whose name matches one of the glob patterns.
     fn config_get(&self, patterns: &[Bytes]) -> Vec<(String, String)>;
 
-    /// Atomically changes settings, given by their lower-case names.
+    /// Returns the settings among `changes` that belong to the cluster record, or none if
+    /// [`Self::config_set`] would reject any of the changes.
+    fn cluster_wide_changes(&self, changes: &[(String, Bytes)]) -> SettingValues {
+        let _ = changes;
+        SettingValues::new()
+    }
+
+    /// Atomically changes the other settings, given by their lower-case names.
     ///
     /// # Errors
     /// Returns the text to follow `ERR ` if a setting is unknown or immutable, or a value is

@@ -56,7 +56,9 @@ fn increment(position: u64, now: LogTime) -> RequestBody {
         seq,
         low: Seq(1),
         deadline: LogTime(now.0 + RETENTION_MILLIS),
-        after: (position > 1).then(|| Seq(position - 1)),
+        precondition: (position > 1)
+            .then(|| Seq(position - 1))
+            .map(kontiki_commands::Precondition::After),
         slot: Slot::default(),
         command: command.into(),
     };

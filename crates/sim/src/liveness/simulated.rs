@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kontiki_commands::command::settings::Setting;
 use kontiki_net::proto::HealthResponse;
 use kontiki_types::NodeId;
 
@@ -61,7 +62,7 @@ impl Trial {
         mut random: Random,
     ) -> Result<Self, Violation> {
         let mut fleet = SimulatedFleet::new(nodes, 0, shards, &mut random)?;
-        fleet.cluster.set_replicas(replicas);
+        fleet.cluster.configure(Setting::Replicas, replicas as u64);
         let operator = Operator::new(nodes, nodes, replicas, random.fork());
         Ok(Self {
             fleet,

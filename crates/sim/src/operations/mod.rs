@@ -66,7 +66,7 @@ pub trait Fleet {
     /// Requests a node's removal, after which it may exit. Returns whether that was accepted.
     fn decommission(&mut self, via: NodeId, node: NodeId) -> bool;
     /// Sets the replication factor. Returns whether that was accepted.
-    fn set_replicas(&mut self, via: NodeId, replicas: usize) -> bool;
+    fn set_replicas(&mut self, via: NodeId, replicas: usize) -> Result<bool, Violation>;
     /// Pauses or resumes automatic moves. Returns whether that was accepted.
     fn set_paused(&mut self, via: NodeId, is_paused: bool) -> bool {
         let _ = (via, is_paused);

@@ -192,7 +192,7 @@ impl<F: Fleet> Operator<F> {
         }
         self.record(fleet, format!("set replicas to {replicas}"));
         self.replicas = replicas;
-        self.retry(fleet, "A setting changes", |fleet, via| Ok(fleet.set_replicas(via, replicas)))?;
+        self.retry(fleet, "A setting changes", |fleet, via| fleet.set_replicas(via, replicas))?;
         self.await_if_fragile(fleet)
     }
 

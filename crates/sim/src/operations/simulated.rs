@@ -279,9 +279,9 @@ impl Fleet for SimulatedFleet {
         self.cluster.decommission(via, node)
     }
 
-    fn set_replicas(&mut self, _: NodeId, replicas: usize) -> bool {
-        self.cluster.set_replicas(replicas);
-        true
+    fn set_replicas(&mut self, via: NodeId, replicas: usize) -> Result<bool, Violation> {
+        let words = ["CONFIG".into(), "SET".into(), "replicas".into(), replicas.to_string().into()];
+        Ok(self.call(via, Request::Command(words.into()))?.is_some())
     }
 
     fn set_paused(&mut self, via: NodeId, is_paused: bool) -> bool {

@@ -379,6 +379,10 @@ impl Executor<StageRequest> for ApplyStage {
     ) -> Result<Vec<PendingRead>, StageError> {
         let is_late = self.is_inline && self.random.chance(self.slow_permille);
         let late = reads.split_off(if is_late { reads.len() / 2 } else { reads.len() });
+        if let Some(machine) = self.stage.machines().get(group) {
+            // No simulated connection is closed for its user.
+            self.clients.adopt_record(machine.record(), &mut drop);
+        }
         let answer = |caller, answer| self.output.answers.push((caller, answer));
         self.stage.query(group, log_time, reads.into_iter(), answer, &mut self.outputs)?;
         Ok(late)

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_commands::command::settings::{Setting, SettingValues};
+use kontiki_commands::command::users::Users;
 use kontiki_driver::metadata::{MetadataView, is_cut_off};
 use kontiki_driver::{ClientAction, ClientTables};
 use kontiki_replica::health::ClusterHealth;
@@ -18,12 +20,12 @@ use kontiki_session::host::{
 use kontiki_session::{
     Description, Invalidations, KillFilter, Port, Redirect, RedisMode, Subscriptions, Tracking,
 };
-use kontiki_types::{Instant, LogTime, NodeId};
+use kontiki_types::{ClusterVersion, CollectBTree, Instant, LogTime, NodeId};
 use kontiki_values::Reply;
 
 use crate::random::Random;
 
-/// The state that the event loop has published. Settings and admin commands are stubs.
+/// The state that the event loop has published. Most settings and admin commands are stubs.
 pub(super) struct SimHost {
     pub(super) id: NodeId,
     pub(super) clients: Arc<ClientTables>,
@@ -135,10 +137,19 @@ impl ServerConfig for SimHost {
         Vec::new()
     }
 
+    fn cluster_wide_changes(&self, changes: &[(String, Bytes)]) -> SettingValues {
+        let has_record = self.published.routing.cluster_version() >= ClusterVersion::SEVENTH;
+        let parse = |(name, value): &(String, Bytes)| {
+            let setting = Setting::ALL.into_iter().find(|it| has_record && it.name() == name)?;
+            Some((setting, str::from_utf8(value).ok()?.parse().ok()?))
+        };
+        changes.iter().filter_map(parse).collect_btree()
+    }
+
     fn config_set(&self, changes: &[(String, Bytes)]) -> Result<(), String> {
-        match changes {
-            [(name, _)] => Err(format!("{name} cannot be set in a simulation")),
-            _ => Err("settings cannot be changed in a simulation".to_owned()),
+        match self.cluster_wide_changes(changes).len() == changes.len() {
+            true => Ok(()),
+            false => Err("a simulation sets only cluster-wide numbers".to_owned()),
         }
     }
 }
@@ -146,6 +157,14 @@ impl ServerConfig for SimHost {
 impl AccessControl for SimHost {
     fn authenticate(&self, _user: &[u8], _password: &[u8]) -> Option<bool> {
         None
+    }
+
+    fn users(&self) -> Arc<Users> {
+        self.clients.users.users()
+    }
+
+    fn users_version(&self) -> u64 {
+        self.clients.users.version()
     }
 }
 

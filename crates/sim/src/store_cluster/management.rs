@@ -8,7 +8,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use kontiki_driver::Input;
-use kontiki_driver::metadata::successor;
 use kontiki_health::Survey;
 use kontiki_net::PeerEvent;
 use kontiki_net::proto::NodeProfile;
@@ -141,19 +140,6 @@ impl StoreCluster {
             Some(NodeState::Removed) => core.nodes().iter().all(|(info, _)| info.id != id),
             state => state == Some(NodeState::Leaving),
         })
-    }
-
-    pub(crate) fn set_replicas(&mut self, replicas: usize) {
-        self.replicas = successor(self.replicas, replicas as u64);
-        let register = self.replicas;
-        for id in self.running() {
-            self.with_node(id, |node| {
-                node.host.modify_metadata(|view| {
-                    std::mem::replace(&mut view.own.replicas, register) != register
-                });
-                node.wake();
-            });
-        }
     }
 
     /// Sets `groups`, `replace-after` and the number of zones. Must precede the first step.
@@ -293,7 +279,7 @@ impl StoreCluster {
                 .map(|it| it.to_string())
                 .unwrap_or_default(),
             cluster_size: self.managed.get(&me.id).map_or(0, |managed| managed.cluster_size),
-            replicas: self.replicas,
+            replicas: None,
             ..NodeProfile::default()
         }
     }
@@ -354,7 +340,7 @@ impl StoreCluster {
         known.unwrap_or_else(|| self.managed[&id].peers.clone())
     }
 
-    fn core(&self, id: NodeId) -> Option<&Core> {
+    pub(crate) fn core(&self, id: NodeId) -> Option<&Core> {
         Some(self.node(id)?.core())
     }
 }

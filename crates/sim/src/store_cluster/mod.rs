@@ -32,9 +32,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_commands::command::settings::{Setting, SettingValues};
 use kontiki_driver::{Completion, Input};
 use kontiki_kv::Limit;
-use kontiki_net::proto::Register;
 use kontiki_raft::Config;
 use kontiki_replica::ownership::BEGINS_AFTER;
 use kontiki_replica::{EventSetting, GroupConfig, MigratorLimits};
@@ -241,8 +241,8 @@ pub struct StoreCluster {
     /// Empty without automatic membership.
     managed: BTreeMap<NodeId, management::Managed>,
     automation: management::AutomationSetup,
-    /// The replication factor of a cluster with automatic membership.
-    replicas: Option<Register>,
+    /// The cluster-wide settings in every node's configuration.
+    setting_files: SettingValues,
     clients: BTreeMap<ClientId, Client>,
     /// The client behind each node connection.
     connections: BTreeMap<(NodeId, u64), ClientId>,
@@ -346,6 +346,10 @@ impl StoreCluster {
         }
         let fault_after = config.raft.election_timeout;
         let job_times = JobTimes { max: fault_after / USUAL_JOBS_PER_TIMEOUT, fault_after };
+        let Limit { bytes, policy } = config.limit;
+        let limit =
+            [(Setting::MaxMemory, bytes), (Setting::MaxMemoryPolicy, policy.number().into())];
+        let setting_files = limit.into_iter().filter(|_| bytes > 0).collect_btree();
         let mut cluster = Self {
             config,
             // Some seeds test the order that cluster clients get.
@@ -363,7 +367,7 @@ impl StoreCluster {
             nodes,
             managed: BTreeMap::new(),
             automation: management::AutomationSetup::default(),
-            replicas: None,
+            setting_files,
             clients: BTreeMap::new(),
             connections: BTreeMap::new(),
             completed_calls: Vec::new(),

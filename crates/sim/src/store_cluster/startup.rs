@@ -168,7 +168,7 @@ impl StoreCluster {
             },
             migrations: config.moves,
             automation: self.automation.settings,
-            limit: config.limit,
+            files: self.setting_files.clone(),
             events: node.events,
             chunk_bytes: self.chunk_bytes,
             snapshot_rate: self.network.bandwidth() / 2,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_commands::EventFlags;
+use kontiki_commands::command::settings::Setting;
 use kontiki_driver::{Call, Completion, Input, ShutdownPhase};
 use kontiki_routing::RoutingTable;
 use kontiki_types::{GroupId, Instant, NodeId};
@@ -66,10 +67,23 @@ impl StoreCluster {
         Some(&self.node(node)?.host.published.routing)
     }
 
-    /// Sets `notify-keyspace-events` on all nodes, as their configuration would.
+    /// Sets `notify-keyspace-events` in the configuration of all nodes.
     pub(crate) fn set_event_flags(&mut self, flags: EventFlags) {
+        // Cluster version 6 has it from the nodes' own notes.
         self.nodes.values_mut().for_each(|node| node.events.flags = flags);
-        self.running().into_iter().for_each(|id| self.input(id, Input::SetEventFlags(flags)));
+        self.configure(Setting::NotifyKeyspaceEvents, flags.bits().into());
+    }
+
+    /// Sets a cluster-wide setting in the configuration of all nodes.
+    pub(crate) fn configure(&mut self, setting: Setting, value: u64) {
+        self.setting_files.insert(setting, value);
+        for id in self.running() {
+            self.input(id, Input::SettingFiles(self.setting_files.clone()));
+        }
+    }
+
+    pub(crate) fn has_maxmemory(&self) -> bool {
+        self.setting_files.contains_key(&Setting::MaxMemory)
     }
 
     /// Returns whether a fault since `since` gives a node a reason to disconnect its subscribers.

@@ -19,7 +19,7 @@ pub(crate) fn session_write(
         seq,
         low: seq,
         deadline: LogTime(now.0 + RETENTION_MILLIS),
-        after: None,
+        precondition: None,
         slot: write.home_slot(),
         command: command.into(),
     };

@@ -133,7 +133,7 @@ impl FullStore {
             seq,
             low: seq,
             deadline: LogTime(now.0 + 10_000),
-            after: None,
+            precondition: None,
             slot: write.home_slot(),
             command: command.into(),
         };

@@ -17,7 +17,8 @@ pub const PAGE: &str = "docs/reference/errors.md";
 const LIST_START: &str = "```text";
 
 /// The crates that build replies to Redis clients.
-const CRATES: &str = "apply commands kv node replica resp routing script session shard values";
+const CRATES: &str =
+    "apply commands driver kv node replica resp routing script session shard values";
 
 /// The codes whose errors always need a row. A new code must be added here to be found.
 const FAILURE_CODES: &str = "BUSY CLUSTERDOWN CROSSSLOT EXECABORT FENCED LOADING MISCONF MOVED \

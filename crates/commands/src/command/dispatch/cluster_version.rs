@@ -4,9 +4,11 @@
 
 use kontiki_types::ClusterVersion;
 
+use crate::command::record::CopyRecord;
 use crate::command::scripting::functions::Fcall;
 use crate::command::scripting::scripts::{Eval, ExecScripts};
 use crate::command::scripting::seed::Seed;
+use crate::command::settings::ChangeSettings;
 use crate::command::{Parsed, Write};
 
 impl Parsed {
@@ -49,7 +51,9 @@ impl Write {
     /// Returns the cluster version that a group needs to admit the command. Slot ownership commands
     /// are opaque here, so only the ownership component knows their real requirement.
     pub fn min_cluster_version(&self) -> ClusterVersion {
-        match self.has_call(|seed| seed.0.is_some()) {
+        let is_for_record =
+            self.data::<ChangeSettings>().is_some() || self.data::<CopyRecord>().is_some();
+        match is_for_record || self.has_call(|seed| seed.0.is_some()) {
             true => ClusterVersion::SEVENTH,
             false => ClusterVersion::SIXTH,
         }

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use kontiki_types::codec::{DecodeError, Field, Reader, VERSION, decode, tagged};
 
 use crate::command::framework::declare::Declared;
+use crate::command::record::CopyRecord;
+use crate::command::settings::ChangeSettings;
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::table::tags;
 use crate::command::txn::barrier::RenewBarrier;
@@ -23,7 +25,9 @@ const NATIVE_TRANSACTION_TAG: u8 = 21;
 const CLIENT_TAGS: [u8; 6] = [20, 21, 22, 23, 26, 150];
 
 /// The tags of the data commands that no client sends on their own.
-const INTERNAL_TAGS: [u8; 4] = [
+const INTERNAL_TAGS: [u8; 6] = [
+    ChangeSettings::ENCODING.tag,
+    CopyRecord::ENCODING.tag,
     StagePart::ENCODING.tag,
     SetStagingLease::ENCODING.tag,
     StagedWrite::ENCODING.tag,

@@ -24,6 +24,7 @@ use crate::command::generic::keys::{
 use crate::command::generic::keyspace::{DbSize, Flush};
 use crate::command::import::{ImportFence, ImportStep, RaiseImportEpoch};
 use crate::command::probe::{ValidateReads, WriteProbe};
+use crate::command::record::{AwaitRecord, CopyRecord};
 use crate::command::run::{AwaitedKeys, ReadRun, StaleReadVersions, StaleVersions, WriteRun};
 use crate::command::scripting::functions::{
     Fcall, FunctionDelete, FunctionDump, FunctionFlush, FunctionKill, FunctionList, FunctionLoad,
@@ -33,11 +34,12 @@ use crate::command::scripting::scripts::{
     Eval, ExecScripts, KeepScript, ScriptExists, ScriptFlush, ScriptKill, ScriptLoad, ScriptText,
 };
 use crate::command::server::users::{AllUsers, ChangeUser, DeleteUsers};
+use crate::command::settings::ChangeSettings;
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::txn::barrier::RenewBarrier;
 use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
-use crate::command::txn::resolved::AwaitResolved;
+use crate::command::txn::resolved::{AwaitInvalidations, AwaitResolved};
 use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::Assign;
 use crate::command::types::bit_fields::{BitField, BitFieldRo};
@@ -129,6 +131,7 @@ static CLASSES: [[Class; 256]; 2] = classes! {
         KeepScript ScriptExists ScriptKill ScriptLoad ScriptText FunctionDelete FunctionDump
         FunctionFlush FunctionKill FunctionList FunctionLoad FunctionRestore FunctionStats
         KeepLibraries LibrariesOf RefusedCall AllUsers ChangeUser DeleteUsers
+        AwaitInvalidations AwaitRecord ChangeSettings CopyRecord
         Assign AwaitResolved AwaitedKeys ImportFence ImportStep Publish RaiseImportEpoch
         RecordAccess RenewBarrier SetStagingLease StagePart StaleReadVersions StaleVersions WatchAbsent;
     per_argument:

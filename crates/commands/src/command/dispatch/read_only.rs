@@ -6,9 +6,11 @@ use kontiki_values::Reply;
 use crate::command::framework::declare::Declared;
 use crate::command::import::{FENCED, ImportFence, LOADING, READ_ONLY, is_following, is_loading};
 use crate::command::probe::{ValidateReads, WriteProbe};
+use crate::command::record::CopyRecord;
 use crate::command::scripting::functions::{FunctionDump, FunctionList};
 use crate::command::scripting::scripts::{self, ExecScripts, KeepScript, ScriptFlush};
 use crate::command::server::users::{ChangeUser, DeleteUsers};
+use crate::command::settings::ChangeSettings;
 use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
 use crate::command::txn::watch::WatchAbsent;
@@ -82,7 +84,9 @@ fn may_read_imported_data(write: &Write) -> bool {
 /// Returns whether a write may change keys or function libraries. Scripts and protocol steps do
 /// not count, because their effects are checked instead.
 fn changes_imported_data(write: &Write) -> bool {
-    const HARMLESS: [u8; 8] = [
+    const HARMLESS: [u8; 10] = [
+        ChangeSettings::ENCODING.tag,
+        CopyRecord::ENCODING.tag,
         ChangeUser::ENCODING.tag,
         DeleteUsers::ENCODING.tag,
         ImportFence::ENCODING.tag,

@@ -9,7 +9,7 @@ use super::{CommandId, Entry, Flag};
 use crate::command::framework::declare::{CommandEncoding, Declared, Decoder};
 use crate::command::framework::no_touch;
 use crate::command::txn::{barrier, resolved, staged_write};
-use crate::command::{Read, TABLES, Write, import, run, staging};
+use crate::command::{Read, TABLES, Write, import, record, run, staging};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
 type WriteDecoder = fn(&mut Reader<'_>) -> Result<Write, DecodeError>;
@@ -76,6 +76,7 @@ pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 25
     add_all(&mut encodings, &no_touch::ENCODINGS);
     add_all(&mut encodings, &barrier::ENCODINGS);
     add_all(&mut encodings, &resolved::ENCODINGS);
+    add_all(&mut encodings, &record::ENCODINGS);
     add_all(&mut encodings, &staged_write::ENCODINGS);
     encodings
 }

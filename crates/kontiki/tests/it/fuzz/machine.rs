@@ -67,7 +67,7 @@ impl Replica {
                     seq: Seq(1),
                     low: Seq(1),
                     deadline: LogTime(now.0 + 10),
-                    after: None,
+                    precondition: None,
                     slot: write.home_slot(),
                     command: command.into(),
                 };

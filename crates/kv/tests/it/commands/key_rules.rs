@@ -100,7 +100,7 @@ pub fn script_entry(first_client: u64, scripts: &[&[String]]) -> Proposal {
             seq: request.seq,
             low: request.low,
             deadline: request.deadline,
-            after: None,
+            precondition: None,
             slot: request.slot,
             digest: 1,
             commands: commands.iter().map(|command| write(command)).collect(),

@@ -191,7 +191,8 @@ impl Write {
         let mut bytes = Vec::new();
         command.encode(&mut bytes);
         let (seq, deadline, command) = (Seq(seq), LogTime(WINDOW), bytes.into());
-        let request = WriteRequest { client, seq, low: seq, deadline, after: None, slot, command };
+        let request =
+            WriteRequest { client, seq, low: seq, deadline, precondition: None, slot, command };
         Self { request, timestamp: 0 }
     }
 
@@ -218,7 +219,7 @@ impl Write {
     }
 
     pub fn after(mut self, after: u64) -> Self {
-        self.request.after = Some(Seq(after));
+        self.request.precondition = Some(kontiki_commands::Precondition::After(Seq(after)));
         self
     }
 

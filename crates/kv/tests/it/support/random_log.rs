@@ -96,7 +96,9 @@ impl Step {
             Self::Tick(timestamp) => Proposal::tick(LogTime(*timestamp)),
             Self::Write { connection, seq, low, deadline, after, timestamp, op } => {
                 let mut write = op.write(*connection, *seq).low(*low).deadline(*deadline);
-                write.request.after = Some((*after).into()).filter(|_| *after > 0);
+                if *after > 0 {
+                    write = write.after(*after);
+                }
                 write.with_timestamp(*timestamp).proposal()
             }
         }

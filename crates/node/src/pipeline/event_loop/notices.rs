@@ -48,7 +48,7 @@ impl EventLoop {
             Notice::Election(group, event) => elections::record(&node.local, group, event),
             Notice::Membership(event) => self.on_membership_event(event),
             Notice::Migration(report) => migration::record_report(local, report),
-            Notice::Limit(limit) => local.set_limit(limit),
+            Notice::Settings(settings) => local.set_cluster_wide(settings),
             Notice::Events(setting) => drop(self.event_setting.send_replace(setting)),
             Notice::MessageCounts { sequenced, counts } => {
                 local.metrics.statistics.sample(self.iteration_start);
@@ -67,7 +67,8 @@ impl EventLoop {
 
             Notice::PeerUpdated(peer) => {
                 info!(node = %peer.id, grpc = peer.grpc, boot = peer.boot, "peer info updated");
-                if peer.cluster_version < ClusterVersion::OLDEST_SERVED {
+                // A node that is still joining has not stated its version.
+                if peer.boot > 0 && peer.cluster_version < ClusterVersion::OLDEST_SERVED {
                     warn!(node = %peer.id, cluster_version = %peer.cluster_version, "ignoring an outdated node until it runs this release");
                 }
                 // It may have crashed between changing a user and broadcasting the change.

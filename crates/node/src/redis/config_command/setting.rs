@@ -2,6 +2,8 @@
 
 use std::sync::PoisonError;
 
+use kontiki_commands::command::settings::Setting as ClusterWide;
+
 use crate::config::byte_size::parse_byte_size;
 use crate::shared::Shared;
 
@@ -41,6 +43,8 @@ pub(super) enum SettingEffect {
     Ignored,
     /// The function validates and applies the value.
     Set(Set),
+    /// The function converts the value for the cluster record.
+    ClusterWide(ClusterWide, fn(&str) -> Result<u64, String>),
     /// The value is stored under this name, but has no effect.
     Stored(&'static str),
 }
@@ -56,6 +60,12 @@ pub(super) struct Change {
 }
 
 impl Change {
+    /// Returns the new value, if the setting is cluster-wide.
+    pub(super) fn cluster_wide(&self) -> Option<(ClusterWide, u64)> {
+        let SettingEffect::ClusterWide(setting, convert) = self.effect else { return None };
+        Some((setting, convert(&self.after).ok()?))
+    }
+
     pub(super) fn apply(&self, node: &Shared) -> Result<(), String> {
         self.set(node, &self.after)
     }
@@ -68,6 +78,7 @@ impl Change {
         match self.effect {
             SettingEffect::Immutable
             | SettingEffect::ImmutableExcept(_)
+            | SettingEffect::ClusterWide(..)
             | SettingEffect::Ignored => Ok(()),
             SettingEffect::Set(set) => set(node, value),
             SettingEffect::Stored(name) => {
@@ -123,7 +134,10 @@ impl Setting {
     /// Plans a change to `text`. Returns `None` if there is nothing to change.
     pub(super) fn change(&self, text: &str) -> Result<Option<Change>, String> {
         let after = self.value_type.normalize(text)?;
-        if after == self.value {
+        if let SettingEffect::ClusterWide(_, convert) = self.effect {
+            // Even the current value is written, since this node's may be outdated.
+            convert(&after)?;
+        } else if after == self.value {
             return Ok(None);
         }
         match self.effect {

@@ -17,6 +17,7 @@ mod slow_path;
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
@@ -101,6 +102,10 @@ pub(super) struct Session {
     is_steady: bool,
     /// Whether the last event came from the outbox, so that the socket is polled first.
     prefers_socket: bool,
+    /// The number of the last pause that the session has noticed.
+    pause: u64,
+    /// The [mark](Connection::mark) at that time, until the commands before it are settled.
+    pause_mark: Option<u64>,
     queue_sampler: Sampler,
     reply_sampler: Sampler,
     /// The time at which a sampled answer was queued, for the `reply` stage metric.
@@ -156,6 +161,8 @@ impl Session {
             active_at: clock::now(),
             is_steady: false,
             prefers_socket: false,
+            pause: 0,
+            pause_mark: None,
             queue_sampler: Sampler::default(),
             reply_sampler: Sampler::default(),
             answered_at: None,
@@ -165,6 +172,7 @@ impl Session {
     /// Serves the connection until it closes. The future must stay on the task that first polls it.
     pub(super) async fn run(mut self: Box<Self>) -> io::Result<()> {
         self.outbox.set_waker(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await);
+        self.outbox.settled_pause.store(0, Ordering::SeqCst);
         loop {
             // An answer can start a waiting command on a connection that was steady.
             if !self.is_steady || self.connection.is_blocked() || self.connection.awaits_peers() {
@@ -177,6 +185,9 @@ impl Session {
                 (self, is_starved) = self.offload(Self::advance).await?;
             } else {
                 is_starved = self.advance();
+            }
+            if self.pause != self.node.clients.pauses.number() || self.pause_mark.is_some() {
+                self.settle_pause();
             }
             self.trim_large_buffers();
             if let Some(since) = self.answered_at.take() {
@@ -214,6 +225,21 @@ impl Session {
                 SessionEvent::LargeInputFull => self = self.offload(Self::reserve_input).await?.0,
                 SessionEvent::TrimDue => self.trim_buffers(),
                 SessionEvent::Closed => return Ok(()),
+            }
+        }
+    }
+
+    /// Reports the last pause as settled, once the commands from before it are answered.
+    #[cold]
+    fn settle_pause(&mut self) {
+        let pause = self.node.clients.pauses.number();
+        if std::mem::replace(&mut self.pause, pause) != pause {
+            self.pause_mark = Some(self.connection.mark());
+        }
+        if self.pause_mark.take_if(|mark| self.connection.is_settled(*mark)).is_some() {
+            self.outbox.settled_pause.store(pause, Ordering::SeqCst);
+            if self.node.clients.pauses.current().is_some() {
+                self.node.local.events.send(Input::PollView);
             }
         }
     }

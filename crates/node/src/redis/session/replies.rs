@@ -29,6 +29,9 @@ impl Session {
         self.has_deferred_reads = drained.has_deferred;
         let before = self.requests.len();
         let was_fetching = self.deferred.is_fetching();
+        let is_last = |(ticket, _): &mut (u64, _)| self.connection.follows_pushes(*ticket);
+        let after_pushes =
+            has_pushes.then(|| self.answers.extract_if(.., is_last).next()).flatten();
         self.answers.reverse();
         while let Some((ticket, delivery)) = self.answers.pop() {
             self.deliver(ticket, delivery);
@@ -47,6 +50,7 @@ impl Session {
                 self.encode(message.bytes(), |session| session.connection.write_push(&message));
             }
         }
+        after_pushes.into_iter().for_each(|(ticket, delivery)| self.deliver(ticket, delivery));
         if let Some(with_error) = drained.unblocked {
             self.connection.client_unblock(with_error, &*self.node, &mut self.requests);
         }

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::sync::atomic::Ordering;
 
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -22,6 +23,7 @@ impl Session {
         let unread = self.unread();
         if self.connection.is_finished() && unread == 0 {
             if self.connection.awaits_rdb_file() {
+                self.outbox.settled_pause.store(u64::MAX, Ordering::SeqCst);
                 // Boxed, so that the download's state does not enlarge every session.
                 Box::pin(rdb_download::send(&mut self.socket, &self.node)).await?;
                 return self.close().await.map(|()| SessionEvent::Closed);

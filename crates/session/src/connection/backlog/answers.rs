@@ -1,13 +1,12 @@
 //! The answers to a run: its next round, the replies of its prefix, or its failure.
 
-use kontiki_commands::command::{Parsed, Write};
 use kontiki_routing::{FIRST_GROUP, Failure, Request, Response};
 use kontiki_types::{GroupId, Slot};
 use kontiki_values::Reply;
 
 use super::{Run, RunKind};
 use crate::connection::Connection;
-use crate::connection::data_command::DataCommand;
+use crate::connection::data_command::{DataCommand, is_read_only};
 use crate::connection::operation::Progress;
 use crate::connection::operation::reads::ReadsResult;
 use crate::connection::plan::run::ReadPath;
@@ -54,6 +53,7 @@ impl Connection {
                     // The shorter run may need another coordinator, or none.
                     backlog.commands.limit_length(end);
                 } else {
+                    self.use_stamp_of(index);
                     self.start_logged(index, run.length, slot, host, requests);
                 }
             }
@@ -68,7 +68,8 @@ impl Connection {
                         host.routing_table().is_sharded(),
                         requests,
                     );
-                } else {
+                } else if self.client.user().is_none() || !self.has_stale_permit(index, host) {
+                    // Otherwise the commands are still in the backlog, and start over.
                     self.end_reads(index, run.length, reads.finish(), host);
                 }
             }
@@ -91,6 +92,8 @@ impl Connection {
                 }
                 return self.complete(index, replies, host);
             }
+            // The commands are checked again before the next run.
+            Response::Failed(Failure::StaleRights) => return,
             // No copy can take effect, and not every command need meet this limit.
             Response::Failed(
                 Failure::OutOfMemory | Failure::StorageFull | Failure::TooLarge | Failure::NotHere,
@@ -170,6 +173,13 @@ impl Connection {
         progress: Progress,
         host: &dyn Host,
     ) {
+        if let Progress::Done(reply) = &progress
+            && self.backlogs.all[index].alone.is_some()
+            && self.repeat_if_overtaken(index, reply, host)
+        {
+            self.backlogs.all[index].has_operation = false;
+            return self.queue.set_state(ticket, CommandState::Waiting, self.accounting.now());
+        }
         // A script can reply with any text, but cannot take this long.
         if let Progress::Done(Reply::Error(line)) = &progress
             && let Some(failure) = Failure::from_line(line)
@@ -208,13 +218,5 @@ impl Connection {
         for ticket in self.backlogs.all[index].commands.remove(is_affected) {
             self.set_progress(index, ticket, Progress::Done(error(Failure::Unavailable.line())));
         }
-    }
-}
-
-fn is_read_only(command: &Parsed) -> bool {
-    match command {
-        Parsed::Read(_) => true,
-        Parsed::Write(Write::Exec { commands, .. }) => commands.iter().all(is_read_only),
-        Parsed::Write(_) => false,
     }
 }

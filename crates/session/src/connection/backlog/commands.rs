@@ -32,6 +32,10 @@ impl BacklogCommands {
         self.commands.iter()
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut DataCommand> {
+        self.commands.iter_mut()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
@@ -44,6 +48,11 @@ impl BacklogCommands {
     pub(super) fn push(&mut self, waiting: DataCommand) {
         self.bytes += waiting.bytes;
         self.commands.push_back(waiting);
+    }
+
+    pub(super) fn push_front(&mut self, waiting: DataCommand) {
+        self.bytes += waiting.bytes;
+        self.commands.push_front(waiting);
     }
 
     pub(super) fn pop(&mut self) -> DataCommand {

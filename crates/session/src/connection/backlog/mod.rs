@@ -12,10 +12,12 @@
 mod answers;
 mod commands;
 mod probes;
+mod rights;
 mod start;
 
 use std::sync::Arc;
 
+use kontiki_commands::RightsStamp;
 use kontiki_commands::command::txn::publish::Publish;
 use kontiki_routing::{Request, RequestBody, Target};
 use kontiki_shard::Configuration;
@@ -68,6 +70,10 @@ struct Backlog {
     slot: Option<Slot>,
     /// The write in flight, if it is alone and of a kind that may be probed.
     probed: Option<ProbedWrite>,
+    /// The stamp of the rights that have allowed the requests in flight.
+    stamp: Option<RightsStamp>,
+    /// A copy of the command in flight alone, if it has a permit, and so may have to be repeated.
+    alone: Option<Box<DataCommand>>,
     read_path: ReadPath,
     conflicts: u32,
 }

@@ -1,12 +1,13 @@
 //! The probes of the writes that a backlog sends alone.
 
 use kontiki_commands::command::Parsed;
-use kontiki_routing::{Request, Response};
+use kontiki_routing::{Failure, Request, Response};
 
 use crate::connection::Connection;
 use crate::connection::operation::probe::{ProbedWrite, WriteKind};
 use crate::connection::operation::{Operation, Progress};
 use crate::connection::queue::item::CommandState;
+use crate::host::Host;
 
 impl Connection {
     /// Decides whether a backlog probes the command that it is about to send alone.
@@ -41,9 +42,16 @@ impl Connection {
     pub(crate) fn on_probe_answer(
         &mut self,
         ticket: u64,
-        answer: Response,
+        mut answer: Response,
+        host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> Option<Response> {
+        if let CommandState::Running(index, _) = self.queue.find_mut(ticket)?.state
+            && self.has_stale_permit(index, host)
+        {
+            // No group has checked the probe's rights, but one will check the write's.
+            answer = Response::Failed(Failure::StaleRights);
+        }
         self.probed_write(ticket)?.on_answer(answer, requests)
     }
 

@@ -40,6 +40,11 @@ impl Connection {
 
     #[inline(never)]
     fn start_run(&mut self, index: usize, host: &dyn Host, requests: &mut Vec<Request>) {
+        self.backlogs.all[index].stamp = None;
+        if self.client.user().is_some() && !self.renew_permits(index, host) {
+            return;
+        }
+        self.use_stamp_of(index);
         let (routing, before) = (host.routing_table(), requests.len());
         let planner = self.planner(&routing, host);
         let Backlog { commands, read_path, .. } = &mut self.backlogs.all[index];
@@ -115,6 +120,7 @@ impl Connection {
             .slot
             .or_else(|| Some(first.owner(planner.routing)?.slot))
             .filter(|_| first.may_join_run);
+        backlog.alone = first.permit.is_some().then(|| Box::new(first.clone()));
         self.plan_probe(index, &first.command);
         let (plan, before) = (planner.alone(first.command, first.slot), requests.len());
         let progress = plan.start(first.ticket, &mut self.context(host, requests));
@@ -129,7 +135,10 @@ impl Connection {
                 self.backlogs.all[index].has_operation = true;
                 CommandState::Running(index, operation)
             }
-            Progress::Done(reply) => CommandState::Ready(reply),
+            Progress::Done(reply) => {
+                self.backlogs.all[index].alone.take_if(|alone| alone.ticket == ticket);
+                CommandState::Ready(reply)
+            }
         };
         self.queue.set_state(ticket, state, self.accounting.now());
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_commands::RightsStamp;
 use kontiki_commands::command::Parsed;
 use kontiki_commands::command::users::{self, Denied, User};
 use kontiki_commands::table::Entry;
@@ -169,7 +170,7 @@ impl ClientState {
     pub(super) fn set_user(&mut self, user: Option<Arc<User>>, host: &dyn Host) {
         let name = user.as_ref().map(|user| to_text(&user.name)).unwrap_or_default();
         let is_changed = name != self.description.user;
-        self.login = user.map(|user| Login { user, version: None });
+        self.login = user.map(|user| Login { user, version: None, stamp: None });
         if is_changed {
             self.description.user = name;
             self.publish_description(host);
@@ -197,20 +198,34 @@ impl ClientState {
         context: AclContext,
         host: &dyn Host,
     ) -> Option<Reply> {
-        let login = self.login.as_mut()?;
-        let version = Some(host.users_version());
-        if login.version != version {
-            login.version = version;
-            match host.users().get(&login.user.name) {
-                Some(user) => login.user = Arc::clone(user),
-                None => {
-                    self.is_closing = true;
-                    return Some(error("NOAUTH the user was deleted"));
-                }
-            }
+        if let Err(refusal) = self.refresh_login(host) {
+            return Some(refusal);
         }
-        let denied = login.user.check(entry, args).err()?;
+        let denied = self.user()?.check(entry, args).err()?;
         Some(self.deny(denied, entry, args, context, host))
+    }
+
+    /// Looks the user up again if the node's users have changed. Fails, and closes the connection,
+    /// if it was deleted.
+    pub(crate) fn refresh_login(&mut self, host: &dyn Host) -> Result<(), Reply> {
+        let version = Some(host.users_version());
+        let Some(login) = self.login.as_mut().filter(|login| login.version != version) else {
+            return Ok(());
+        };
+        let users = host.users();
+        let Some(user) = users.current(&login.user) else {
+            self.is_closing = true;
+            return Err(error("NOAUTH the user was deleted"));
+        };
+        let record = Some(users.record_version).filter(|version| *version > 0);
+        let stamp = record.map(|version| RightsStamp::new(&user.name, version));
+        *login = Login { user: Arc::clone(user), version, stamp };
+        Ok(())
+    }
+
+    /// Returns the stamp for writes that have been checked against [`Self::user`].
+    pub(crate) fn stamp(&self) -> Option<RightsStamp> {
+        self.login.as_ref()?.stamp
     }
 
     /// Records a denied request in the ACL log, and returns its error.

@@ -20,6 +20,7 @@ use crate::connection::queue::item::CommandState;
 use crate::connection::redis::cluster::is_reconfiguration;
 use crate::connection::redis::monitor::accesses_keys;
 use crate::connection::reply::errors::error;
+use crate::connection::rights::Permit;
 use crate::connection::step::DispatchStep;
 use crate::host::Host;
 
@@ -108,24 +109,29 @@ impl Connection {
                 );
                 self.enqueue(CommandState::Encoded(bytes), 1, silent);
             }
-            DispatchStep::Data { command, slot, may_join_run } => {
+            DispatchStep::Data { command, slot, may_join_run, mut permit } => {
+                if self.client.user().is_some() && permit.is_none() {
+                    permit = Permit::of_command(&self.client, args);
+                }
                 let bytes = queued_bytes + args.iter().map(Bytes::len).sum::<usize>();
                 let (ticket, weight) = (self.queue.next_ticket(), command::run::weight(&command));
                 let follows_all = self.may_publish_early(&command);
                 self.add_to_backlog(
-                    DataCommand { command, slot, ticket, bytes, weight, may_join_run },
+                    DataCommand { command, slot, ticket, bytes, weight, may_join_run, permit },
                     follows_all,
                     silent,
                     host,
                 );
             }
             DispatchStep::Request(plan, then) => {
-                let progress =
-                    plan.start(self.queue.next_ticket(), &mut self.context(host, requests));
-                let state = self.continue_local(progress, then, host);
+                let ticket = self.queue.next_ticket();
+                self.request_ids.rights = self.client.stamp();
+                let progress = plan.start(ticket, &mut self.context(host, requests));
+                let state = self.continue_local(ticket, progress, then, host, requests);
                 self.enqueue(state, OPERATION_TICKETS, silent);
             }
-            DispatchStep::Blocking(blocked) => {
+            DispatchStep::Blocking(mut blocked) => {
+                blocked.permit = Permit::of_command(&self.client, args);
                 self.tracking.track_keys(self.client.id(), self.queue.next_ticket(), host);
                 let (state, tickets) = self.begin_blocking(blocked, host, requests);
                 self.enqueue(state, tickets, silent);
@@ -221,6 +227,7 @@ impl Connection {
                 self.multi.unwatch();
                 DispatchStep::Reply(Reply::Ok)
             }
+            "ping" => self.ping(args, host),
             _ if entry.is_local() => self.execute_local(name, args, host),
             _ => match parse_resolved(entry, self.client.database(), args, host) {
                 Ok(command) => {

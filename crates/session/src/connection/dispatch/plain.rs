@@ -11,6 +11,7 @@ use kontiki_commands::table::{self, Entry};
 
 use crate::connection::Connection;
 use crate::connection::data_command::DataCommand;
+use crate::connection::rights::Permit;
 use crate::connection::step::DispatchStep;
 use crate::host::Host;
 
@@ -84,7 +85,9 @@ impl Connection {
         self.tracking.finish_command(&args[0]);
         let silent = self.queue.reply_mode_mut().finish_command();
         let (ticket, bytes) = (self.queue.next_ticket(), args.iter().map(Bytes::len).sum());
-        let command = DataCommand { command, slot, ticket, bytes, weight, may_join_run: true };
+        let permit = Permit::of_command(&self.client, args);
+        let command =
+            DataCommand { command, slot, ticket, bytes, weight, may_join_run: true, permit };
         self.add_to_backlog(command, false, silent, host);
         None
     }

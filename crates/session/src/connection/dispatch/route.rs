@@ -62,7 +62,7 @@ impl Connection {
         }
         self.choose_order(planner.routing, host);
         let may_join_run = may_join_run && planner.admits(&command, slot);
-        DispatchStep::Data { command, slot, may_join_run }
+        DispatchStep::Data { command, slot, may_join_run, permit: None }
     }
 
     /// Chooses between connection order and order per slot for the next commands.

@@ -55,7 +55,7 @@ impl QueuedRequests {
     /// Checks the queued requests against the user's current rules. Fails if no command may
     /// execute.
     pub(crate) fn recheck(
-        self,
+        &self,
         client: &ClientState,
         host: &dyn Host,
     ) -> Result<AclVerdict, Reply> {
@@ -66,7 +66,7 @@ impl QueuedRequests {
             return Ok(AclVerdict::default());
         }
         let mut denied = BTreeMap::new();
-        for (index, args) in self.into_requests().enumerate() {
+        for (index, args) in self.requests().enumerate() {
             let entry = table::resolve(&args)?;
             let Err(denial) = user.check(entry, &args) else { continue };
             let refusal = client.deny(denial, entry, &args, AclContext::Multi, host);
@@ -79,10 +79,10 @@ impl QueuedRequests {
         Ok(AclVerdict { user: Some(Arc::clone(user)), denied })
     }
 
-    fn into_requests(self) -> impl Iterator<Item = Vec<Bytes>> {
-        let (mut bytes, mut lengths) = (Bytes::from(self.bytes), self.lengths.into_iter());
-        self.counts.into_iter().map(move |count| {
-            lengths.by_ref().take(count).map(|length| bytes.split_to(length)).collect()
+    pub(crate) fn requests(&self) -> impl Iterator<Item = Vec<Bytes>> {
+        let (mut bytes, mut lengths) = (Bytes::copy_from_slice(&self.bytes), self.lengths.iter());
+        self.counts.iter().map(move |count| {
+            lengths.by_ref().take(*count).map(|length| bytes.split_to(*length)).collect()
         })
     }
 }
@@ -114,7 +114,9 @@ impl AclVerdict {
         for (index, command) in commands.iter_mut().enumerate() {
             *command = match self.denied.get(&index) {
                 Some(denied) => Parsed::Read(Read::Answer(no_longer_allowed(*denied))),
-                None => users::attach_user(user, command.clone()),
+                None => {
+                    users::attach_user(user, command.clone()).with_no_touch(command.is_no_touch())
+                }
             };
             if let Parsed::Write(write) = command {
                 encoded.clear();

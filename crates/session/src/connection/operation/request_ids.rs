@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_commands::command::dump::LargeRestore;
 use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::{Parsed, Write};
-use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_commands::{Precondition, Proposal, RightsStamp, WriteRequest};
 use kontiki_routing::{RETENTION_MILLIS, SessionWrite};
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 use kontiki_values::Reply;
@@ -26,6 +26,8 @@ pub(crate) struct RequestIds {
     /// The arguments of [`RequestLimit::new`].
     entry_bytes_max: usize,
     pub(crate) reply_bytes_max: usize,
+    /// The stamp of the next writes, if their user is not `default`.
+    pub(crate) rights: Option<RightsStamp>,
     /// The encoding of the write that is being assigned an id. The buffer is reused.
     command: Vec<u8>,
 }
@@ -37,6 +39,7 @@ impl RequestIds {
             sequence: Sequence::default(),
             entry_bytes_max,
             reply_bytes_max: 0,
+            rights: None,
             command: Vec::new(),
         }
     }
@@ -99,7 +102,8 @@ impl RequestIds {
         let seq = self.sequence.next();
         let deadline = LogTime(clock.log_time().0.saturating_add(RETENTION_MILLIS));
         let (client, low, command) = (self.client, self.sequence.low(), Bytes::new());
-        let header = WriteRequest { client, seq, low, deadline, after: None, slot, command };
+        let precondition = self.rights.map(Precondition::Rights);
+        let header = WriteRequest { client, seq, low, deadline, precondition, slot, command };
         // The proposal keeps the buffer's spare capacity, which nothing accounts for.
         let (bytes, spare) = (self.command.len(), self.command.capacity() - self.command.len());
         let proposal = match bytes > BUFFER_BYTES_KEPT && spare <= BUFFER_BYTES_KEPT {

@@ -15,7 +15,9 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use kontiki_commands::command::keyspace::{DbSize, Flush, Keys, RandomKey, ScanRequest};
 use kontiki_commands::command::txn::watch::{ABSENT_VERSION, WatchAbsent};
-use kontiki_commands::command::{Gather, Parsed, Read, ScanPosition, SlotRanges, Spread, Write};
+use kontiki_commands::command::{
+    Gather, Parsed, Read, ScanPosition, SlotRanges, Spread, Write, parse_ranges,
+};
 use kontiki_routing::{Failure, Request, RequestBody, Response, RoutingTable, Target};
 use kontiki_types::{GroupId, NodeId, SLOTS, Seq, Slot};
 use kontiki_values::Reply;
@@ -410,7 +412,7 @@ impl Merge {
                     (Self::Flush, Reply::Ok) => {}
                     _ => return Err(Unexpected),
                 }
-                let remaining = parse_ranges(&remaining)?;
+                let remaining = parse_ranges(&remaining).ok_or(Unexpected)?;
                 Ok(remaining
                     .first()
                     .copied()
@@ -590,18 +592,6 @@ fn slots_by_group(
         }
     }
     groups
-}
-
-fn parse_ranges(numbers: &[Reply]) -> Result<SlotRanges, Unexpected> {
-    let slot = |number: &Reply| match number {
-        Reply::Integer(number) => u16::try_from(*number).ok().and_then(Slot::new),
-        _ => None,
-    };
-    let pair = |pair: &[Reply]| match pair {
-        [first, last] => Some((slot(first)?, slot(last)?)),
-        _ => None,
-    };
-    numbers.chunks(2).map(|chunk| pair(chunk).ok_or(Unexpected)).collect()
 }
 
 /// Remixes `choice`, so that the group and the key within it are chosen independently.

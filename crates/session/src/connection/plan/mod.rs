@@ -230,3 +230,8 @@ impl RequestPlanner<'_> {
         bytes <= self.entry_bytes / 4
     }
 }
+
+/// Returns the plan of a read that the gateway's core answers itself.
+pub(crate) fn ask_gateway(read: Parsed) -> Plan {
+    Plan::SingleGroup(read, Target::Replica(kontiki_routing::FIRST_GROUP))
+}

@@ -51,7 +51,7 @@ impl Connection {
         self.multi.defer_message(0, message.clone());
         self.multi.log_messages(&mut commands, |it| count_receivers(it, &self.cluster, host));
         let [command] = commands;
-        DispatchStep::Data { command, slot: Some(slot), may_join_run: true }
+        DispatchStep::Data { command, slot: Some(slot), may_join_run: true, permit: None }
     }
 
     /// Returns the slot of the write with which the `PUBLISH` in `args` can be logged, if any.

@@ -118,6 +118,12 @@ impl Subscriber {
         }
     }
 
+    /// Returns whether the client subscribes to the channel on which a `REDIRECT` target gets its
+    /// invalidations.
+    pub(crate) fn has_invalidation_channel(&self) -> bool {
+        self.channels.contains(&b"__redis__:invalidate"[..])
+    }
+
     fn is_empty(&self) -> bool {
         self.channels.is_empty() && self.patterns.is_empty() && self.shards.is_empty()
     }

@@ -78,6 +78,11 @@ impl CommandState {
         matches!(self, Self::Local(..) | Self::Blocked(_))
     }
 
+    /// Returns whether the command waits for its turn, or has a request in flight.
+    pub(crate) fn is_in_progress(&self) -> bool {
+        !matches!(self, Self::Ready(_) | Self::Encoded(_)) && !self.is_idle()
+    }
+
     /// Returns whether the command is blocked with no attempt in flight.
     pub(crate) fn is_idle(&self) -> bool {
         matches!(self, Self::Blocked(blocked) if blocked.is_idle())

@@ -1,16 +1,18 @@
 //! `ACL` commands, and the requests for the stored users.
 //!
 //! Users are stored in a system key, and each node caches them (`AccessControl::users`). A command
-//! that needs the current users, such as `AUTH`, reads them first, and the answer to a change
-//! includes them too. A change thus takes effect immediately on the node that made it, and on other
-//! nodes as soon as they are notified.
+//! that needs the current users, such as `AUTH`, first makes a linearizable read, whose answer brings
+//! the cache up to date. A change is acknowledged once all groups and reachable nodes have it.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_commands::command::record::RECORD_SLOT;
 use kontiki_commands::command::users::{self, Denied, User, Users};
-use kontiki_commands::command::{Parsed, wrong_arity};
+use kontiki_commands::command::{Parsed, Read, wrong_arity};
 use kontiki_commands::table::{self, Category};
+use kontiki_routing::RoutingTable;
+use kontiki_types::{ClusterVersion, GroupId, Slot};
 use kontiki_values::Reply;
 
 use crate::connection::Connection;
@@ -21,14 +23,21 @@ use crate::connection::reply::errors::error;
 use crate::connection::step::{AwaitingUsers, Continuation, DispatchStep};
 use crate::host::Host;
 
+/// The reply to `ACL LOAD`, which starts as that of a Redis without an ACL file.
+const NO_ACL_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. Users are \
+    replicated, and only ACL SETUSER and ACL DELUSER change them.";
+
 impl Connection {
     /// Caches the users from an answer, and executes the command that was waiting for them.
     pub(crate) fn on_users_reply(
         &mut self,
-        AwaitingUsers { args, cache_version: cached, is_write }: &AwaitingUsers,
+        AwaitingUsers { args, cache_version: cached, is_write, is_elsewhere }: &AwaitingUsers,
         reply: Reply,
         host: &dyn Host,
     ) -> Reply {
+        if *is_elsewhere && matches!(reply, Reply::Array(_)) {
+            return self.execute_with_users(args, host);
+        }
         // A change is announced to the other nodes even if this one has already read it.
         let known = if *is_write { Arc::default() } else { host.users() };
         let (reply, users) = match users::split_reply_if_changed(reply, &known) {
@@ -47,9 +56,10 @@ impl Connection {
             }
             host.update_users(users, *is_write);
         }
-        if *is_write {
-            return reply;
-        }
+        if *is_write { reply } else { self.execute_with_users(args, host) }
+    }
+
+    fn execute_with_users(&mut self, args: &[Bytes], host: &dyn Host) -> Reply {
         match to_lowercase(&args[0]).as_str() {
             "auth" => self.auth(args, host),
             "hello" => self.hello(args, host),
@@ -110,7 +120,8 @@ impl Connection {
             ("dryrun", Some(user)) => dry_run(user, &args[3..], host),
             ("genpass", bits) => generate_password(bits, host),
             ("log", _) => host.acl_log(args),
-            ("load" | "save", _) => Reply::Ok,
+            ("load", _) => error(NO_ACL_FILE),
+            ("save", _) => Reply::Ok,
             _ => Reply::Bulk(Bytes::copy_from_slice(self.client.user_name())),
         }
     }
@@ -127,13 +138,18 @@ pub(crate) fn request_users(name: &str, args: &[Bytes], host: &dyn Host) -> Opti
     };
     let routing = needs_users.then(|| host.routing_table())?;
     Some(match users::parse_request(args) {
-        Ok(body) => {
-            let (to, is_write) =
-                (routing.target(body.slot().unwrap_or_default()), matches!(body, Parsed::Write(_)));
+        Ok(mut body) => {
+            let is_write = matches!(body, Parsed::Write(_));
+            let other_slot = substitute_slot(&routing).filter(|_| !is_write);
+            let to = routing.target(other_slot.unwrap_or(RECORD_SLOT));
+            if let Some(slot) = other_slot {
+                body = Parsed::Read(Read::CountSlots { slots: vec![(slot, slot)] });
+            }
             let awaiting = AwaitingUsers {
                 args: args.to_vec(),
                 cache_version: host.users_version(),
                 is_write,
+                is_elsewhere: other_slot.is_some(),
             };
             DispatchStep::Request(
                 Plan::SingleGroup(body, to),
@@ -142,6 +158,20 @@ pub(crate) fn request_users(name: &str, args: &[Bytes], host: &dyn Host) -> Opti
         }
         Err(refusal) => DispatchStep::Reply(refusal),
     })
+}
+
+/// Returns a slot of an available group, if the group of the users' key is not. Every group has the
+/// cluster record, so a read from any brings the node's users up to date.
+fn substitute_slot(routing: &RoutingTable) -> Option<Slot> {
+    let is_available =
+        |group: Option<GroupId>| group.is_some_and(|it| routing.group_fault(it).is_none());
+    if is_available(routing.owner(RECORD_SLOT))
+        || routing.cluster_version() < ClusterVersion::SEVENTH
+    {
+        return None;
+    }
+    let mut runs = routing.configuration.as_ref()?.runs();
+    runs.find(|(_, _, owner)| is_available(*owner)).map(|(first, ..)| first)
 }
 
 fn hello_user(args: &[Bytes]) -> Option<&Bytes> {

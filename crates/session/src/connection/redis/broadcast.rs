@@ -6,14 +6,12 @@
 
 use bytes::Bytes;
 use kontiki_routing::Request;
-use kontiki_types::NodeId;
 use kontiki_values::Reply;
 
 use super::client::parse_client_command;
 use crate::cluster_view::ClientCommand;
 use crate::connection::Connection;
 use crate::connection::peer_calls::{Broadcast, with_view};
-use crate::connection::reply::errors::error;
 use crate::connection::side_effects::LocalCommand;
 use crate::connection::step::DispatchStep;
 use crate::host::Host;
@@ -47,9 +45,9 @@ impl Connection {
         args: &[Bytes],
         host: &dyn Host,
     ) -> Option<DispatchStep> {
-        match self.broadcast {
+        match &self.broadcast {
             Broadcast::None => {}
-            Broadcast::Failed(node) => return Some(self.reject(no_response(node))),
+            Broadcast::Failed(refusal) => return Some(self.reject(refusal.clone())),
             Broadcast::Parked(..) | Broadcast::Answered(_) => return None,
         }
         let counts = |name: &str| matches!(name, "publish" | "spublish" | "pubsub");
@@ -85,8 +83,8 @@ impl Connection {
 
     /// Returns the error for a transaction's command that needs a call which has failed.
     pub(crate) fn broadcast_failure(&self, local: &LocalCommand, host: &dyn Host) -> Option<Reply> {
-        let Broadcast::Failed(node) = self.broadcast else { return None };
-        self.peer_command(local.name, &local.args, host).map(|_| no_response(node))
+        let Broadcast::Failed(refusal) = &self.broadcast else { return None };
+        self.peer_command(local.name, &local.args, host).map(|_| refusal.clone())
     }
 
     /// Retries a waiting subscription, and executes the parked command if its call has ended.
@@ -129,21 +127,22 @@ impl Connection {
     /// Starts a call, and parks `args` until it ends. A call without commands only waits for the
     /// subscriber counts. Returns `false` if no call is needed.
     fn park(&mut self, commands: Vec<ClientCommand>, args: &[Bytes], host: &dyn Host) -> bool {
-        if !self.cluster.sees_all_nodes(host) {
-            return false;
-        }
-        let call = with_view(host, |view| {
-            let is_needed = !commands.is_empty() || view.is_catching_up(self.clock());
-            is_needed.then(|| view.start_call(self.client.id(), commands))?
-        });
+        let sees_all_nodes = self.cluster.sees_all_nodes(host);
+        let mut pauses = commands.iter().filter(|command| command.is_pause()).peekable();
+        let call = if pauses.peek().is_some() {
+            // This node must pause before it can tell that no earlier command remains.
+            pauses.for_each(|pause| drop(pause.execute(host, host.now())));
+            let commands = if sees_all_nodes { commands } else { Vec::new() };
+            with_view(host, |view| Some(view.start_pause(self.client.id(), commands)))
+        } else {
+            with_view(host, |view| {
+                let is_needed = !commands.is_empty() || view.is_catching_up(self.clock());
+                (sees_all_nodes && is_needed)
+                    .then(|| view.start_call(self.client.id(), commands))?
+            })
+        };
         let Some(call) = call.flatten() else { return false };
         self.broadcast = Broadcast::Parked(call, args.to_vec());
         true
     }
-}
-
-fn no_response(node: NodeId) -> Reply {
-    error(&format!(
-        "ERR no response from node {node}; the command may have taken effect on some nodes"
-    ))
 }

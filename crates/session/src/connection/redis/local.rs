@@ -1,19 +1,22 @@
 //! Connection and server commands, which touch neither data nor the log.
 
 use bytes::Bytes;
+use kontiki_commands::command::txn::resolved::AwaitInvalidations;
 use kontiki_commands::command::{wait_reply, wrong_arity};
 use kontiki_commands::table;
 use kontiki_routing::Topic;
 use kontiki_values::Reply;
 
 use super::acl::request_users;
+use super::config::config_command;
 use super::pubsub::pubsub_command;
 use crate::connection::Connection;
 use crate::connection::args::to_lowercase;
 use crate::connection::cluster::check_cluster_support;
+use crate::connection::plan::ask_gateway;
 use crate::connection::reply::errors::error;
 use crate::connection::side_effects::DeferredAction;
-use crate::connection::step::DispatchStep;
+use crate::connection::step::{Continuation, DispatchStep};
 use crate::host::Host;
 
 impl Connection {
@@ -78,7 +81,7 @@ impl Connection {
                 Reply::Ok
             }
             "command" => table::command(&args[1..]),
-            "config" => config(args, host),
+            "config" => return config_command(args, host),
             "info" => {
                 let sections: Vec<String> = args[1..].iter().map(|arg| to_lowercase(arg)).collect();
                 Reply::Verbatim(host.info(self.cluster.reported_mode(host), &sections).into())
@@ -120,6 +123,26 @@ impl Connection {
         DispatchStep::Reply(reply)
     }
 
+    /// Executes a `PING` outside a transaction. A client with a cache takes the reply for proof that
+    /// it has missed no invalidation.
+    pub(crate) fn ping(&mut self, args: &[Bytes], host: &dyn Host) -> DispatchStep {
+        let step = self.execute_local("ping", args, host);
+        let (id, mut has_cache) = (self.client.id(), self.client.description().tracking.is_some());
+        if !has_cache && self.subscriber.has_invalidation_channel() {
+            host.with_tracking(&mut |table| {
+                has_cache = table.is_target(id);
+                Vec::new()
+            });
+        }
+        match step {
+            DispatchStep::Reply(pong) if has_cache => DispatchStep::Request(
+                ask_gateway(AwaitInvalidations {}.into()),
+                Some(Box::new(Continuation::Ping(pong))),
+            ),
+            step => step,
+        }
+    }
+
     pub(crate) fn auth(&mut self, args: &[Bytes], host: &dyn Host) -> Reply {
         self.client.auth(args, self.multi.acl_context(), host)
     }
@@ -136,33 +159,6 @@ impl Connection {
         self.queue.reply_mode_mut().reset();
         self.client.reset(host);
         DispatchStep::Deferred(DeferredAction::Reset)
-    }
-}
-
-fn config(args: &[Bytes], host: &dyn Host) -> Reply {
-    match (to_lowercase(&args[1]).as_str(), &args[2..]) {
-        ("get", patterns) => Reply::Map(
-            host.config_get(patterns)
-                .into_iter()
-                .map(|(name, value)| (Reply::Bulk(name.into()), Reply::Bulk(value.into())))
-                .collect(),
-        ),
-        ("set", pairs) => {
-            let mut changes = Vec::with_capacity(pairs.len() / 2);
-            for pair in pairs.chunks(2) {
-                let [name, value] = pair else { return error("ERR syntax error") };
-                changes.push((to_lowercase(name), value.clone()));
-            }
-            match host.config_set(&changes) {
-                Ok(()) => Reply::Ok,
-                Err(reason) => error(&format!("ERR {reason}")),
-            }
-        }
-        ("resetstat", []) => {
-            host.reset_statistics();
-            Reply::Ok
-        }
-        _ => error("ERR The server is running without a config file"),
     }
 }
 

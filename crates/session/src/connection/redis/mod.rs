@@ -5,6 +5,7 @@ pub(crate) mod audit;
 mod broadcast;
 pub(crate) mod client;
 pub(crate) mod cluster;
+mod config;
 mod local;
 pub(crate) mod monitor;
 mod multi;

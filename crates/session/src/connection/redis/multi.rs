@@ -6,12 +6,14 @@ use kontiki_commands::table::{self, Flag};
 use kontiki_routing::Failure;
 use kontiki_values::Reply;
 
+use super::config::{config, is_config_set};
 use crate::connection::Connection;
 use crate::connection::args::parse_command;
 use crate::connection::cluster::slot_map;
 use crate::connection::pubsub::subscriber::encode_confirmations;
 use crate::connection::queue::mode::ReplySwitch;
 use crate::connection::reply::errors::error;
+use crate::connection::rights::{Permit, exec_abort};
 use crate::connection::side_effects::{DeferredAction, LocalCommand};
 use crate::connection::step::DispatchStep;
 use crate::host::Host;
@@ -90,7 +92,8 @@ impl Connection {
     }
 
     fn exec(&mut self, host: &dyn Host) -> DispatchStep {
-        let verdict = match self.multi.take_requests().recheck(&self.client, host) {
+        let requests = self.multi.take_requests();
+        let verdict = match requests.recheck(&self.client, host) {
             Ok(verdict) => verdict,
             Err(refusal) => return self.abort_exec(&refusal),
         };
@@ -143,7 +146,11 @@ impl Connection {
         }
         self.plan_messages(&mut commands, host);
         self.tracking.collect_keys(&mut commands);
-        self.route_exec(commands, host)
+        let mut step = self.route_exec(commands, host);
+        if let DispatchStep::Data { permit, .. } = &mut step {
+            *permit = Permit::of_exec(&self.client, requests);
+        }
+        step
     }
 
     /// Executes a local command of a transaction, and returns its reply.
@@ -157,6 +164,10 @@ impl Connection {
         if name == "unwatch" {
             // `EXEC` itself unwatches all keys.
             return Reply::Ok;
+        }
+        if is_config_set(name, args) {
+            // Its cluster-wide part has been written after the commit.
+            return config(args, host);
         }
         if name == "monitor" {
             return error("ERR MONITOR isn't allowed for DENY BLOCKING client");
@@ -197,12 +208,7 @@ impl Connection {
     pub(crate) fn abort_exec(&mut self, reason: &Reply) -> DispatchStep {
         self.accounting.mark_rejected();
         self.discard_transaction();
-        let reason = match reason {
-            Reply::Error(line) => line.strip_prefix(b"ERR ").unwrap_or(line),
-            _ => &[],
-        };
-        let line = [b"EXECABORT Transaction discarded because of: ", reason].concat();
-        DispatchStep::Reply(Reply::Error(line.into()))
+        DispatchStep::Reply(exec_abort(reason))
     }
 
     pub(crate) fn discard_transaction(&mut self) {

@@ -10,6 +10,7 @@ use kontiki_commands::command::{Parsed, scripts};
 use kontiki_types::split_key;
 use kontiki_values::Reply;
 
+use super::config::cluster_wide_values;
 use crate::connection::peer_calls::Broadcast;
 use crate::connection::queue::item::CommandState;
 use crate::connection::reply::errors::error;
@@ -41,7 +42,7 @@ impl Connection {
         }
         let (immediate, commands) = locals.into_iter().partition(is_immediate);
         let read_keys = if sets_tracking { read_keys(transaction) } else { Vec::new() };
-        self.multi.defer_commands(PostCommit { commands, read_keys, has_called_peers: false });
+        self.multi.defer_commands(PostCommit { commands, read_keys, ..PostCommit::default() });
         immediate
     }
 
@@ -58,7 +59,7 @@ impl Connection {
     fn advance_post_commit(&mut self, host: &dyn Host) -> bool {
         let Some(front) = self.queue.front_mut() else { return true };
         let CommandState::Ready(reply) = &front.state else { return false };
-        if self.broadcast.is_parked() {
+        if self.broadcast.is_parked() || self.exec_settings.is_some() {
             return false;
         }
         let pending = front.effects.as_mut().and_then(|effects| effects.post_commit.take());
@@ -66,18 +67,18 @@ impl Connection {
         let (Some(mut pending), Reply::Array(_)) = (pending, reply) else { return true };
         if !std::mem::replace(&mut pending.has_called_peers, true)
             && self.broadcast_post_commit(&pending.commands, host)
+            || !self.execute_post_commit(&mut pending, host)
         {
             if let Some(front) = self.queue.front_mut() {
                 front.effects.get_or_insert_default().post_commit = Some(pending);
             }
             return false;
         }
-        let replies = self.execute_post_commit(pending.commands, host);
         let Some(front) = self.queue.front_mut() else { return true };
         // As in Redis, a `HELLO` applies to the reply of its own transaction.
         front.protocol = self.client.protocol();
         let effects = front.effects.get_or_insert_default();
-        effects.local_replies.extend(replies);
+        effects.local_replies.extend(pending.replies);
         // These keys may have been read before tracking began. If so, an invalidation follows.
         if !pending.read_keys.is_empty() {
             effects.tracked_keys = pending.read_keys;
@@ -85,32 +86,40 @@ impl Connection {
         true
     }
 
-    /// Executes deferred commands, and returns their replies with their positions.
-    fn execute_post_commit(
-        &mut self,
-        commands: Vec<LocalCommand>,
-        host: &dyn Host,
-    ) -> Vec<(usize, Reply)> {
+    /// Executes deferred commands. Returns `false` if one has to write cluster-wide settings first.
+    fn execute_post_commit(&mut self, pending: &mut PostCommit, host: &dyn Host) -> bool {
         let bytes_max = self.limits.entry_bytes;
         let overflow = error(&format!(
             "ERR not executed: the replies of the transaction need more than entry-bytes-max \
              {bytes_max} bytes"
         ));
-        let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
-        self.client.rewind_select();
-        for local in commands {
-            let reply = match self.broadcast_failure(&local, host) {
-                Some(failure) => failure,
-                // The later commands of the transaction have run in that database.
-                None if bytes > bytes_max && local.name != "select" => overflow.clone(),
-                None => self.execute_local_in_exec(local.index, local.name, &local.args, host),
-            };
+        let mut bytes: usize = pending.replies.iter().map(|(_, reply)| reply_bytes(reply)).sum();
+        if !std::mem::replace(&mut pending.has_begun, true) {
+            self.client.rewind_select();
+        }
+        let mut commands = std::mem::take(&mut pending.commands).into_iter();
+        while let Some(local) = commands.next() {
+            let reply =
+                match (self.broadcast_failure(&local, host), pending.settings_outcome.take()) {
+                    (Some(failure), _) | (_, Some(failure @ Reply::Error(_))) => failure,
+                    // The later commands of the transaction have run in that database.
+                    _ if bytes > bytes_max && local.name != "select" => overflow.clone(),
+                    (_, outcome) => {
+                        let values = cluster_wide_values(local.name, &local.args, host);
+                        if outcome.is_none() && !values.is_empty() {
+                            self.exec_settings = Some(values);
+                            pending.commands = [local].into_iter().chain(commands).collect();
+                            return false;
+                        }
+                        self.execute_local_in_exec(local.index, local.name, &local.args, host)
+                    }
+                };
             bytes += reply_bytes(&reply);
-            replies.push((local.index, reply));
+            pending.replies.push((local.index, reply));
         }
         self.broadcast = Broadcast::None;
         self.tracking.finish_command(b"exec");
-        replies
+        true
     }
 }
 

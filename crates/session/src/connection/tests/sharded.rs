@@ -289,7 +289,7 @@ fn write_parts_have_own_request_ids() {
     assert_eq!(seqs, [Seq(1), Seq(2), Seq(3)]);
     let record_slots: Vec<u16> = writes.iter().map(|write| write.slot.get()).collect();
     assert_eq!(record_slots, [B, C, A]);
-    assert!(writes.iter().all(|write| write.after.is_none()));
+    assert!(writes.iter().all(|write| write.precondition.is_none()));
     client.send("SET a 1");
     assert!(client.requests.is_empty(), "a write on the same slot waits");
     client.answer(1, Reply::Integer(0));
@@ -423,7 +423,7 @@ fn keys_and_flushall_go_to_every_group() {
         client.answer(ticket, part_reply(Reply::Ok, if ticket == second { "6000" } else { "" }));
     }
     let writes = client.writes();
-    assert_eq!((writes[0].seq, writes[0].slot, writes[0].after), (Seq(4), slot(6000), None));
+    assert_eq!((writes[0].seq, writes[0].slot, writes[0].precondition), (Seq(4), slot(6000), None));
     client.answer(second, part_reply(Reply::Ok, ""));
     assert_eq!(client.output(), "+OK\r\n");
     assert_eq!(client.single_request().1, Target::Slot(slot(A)));

@@ -547,7 +547,7 @@ fn session_write(write: &Write, client: ClientId, seq: Seq, log_time: LogTime) -
         // A clerk has one request in flight, so all earlier ones are complete.
         low: seq,
         deadline: LogTime(log_time.0 + RETENTION_MILLIS),
-        after: None,
+        precondition: None,
         slot: write.slot().unwrap_or_default(),
         command: command.into(),
     };

@@ -239,7 +239,7 @@ impl Swarm {
                             seq,
                             low: seq,
                             deadline: LogTime(log_time.0 + RETENTION_MILLIS),
-                            after: None,
+                            precondition: None,
                             slot: write.slot().unwrap_or_default(),
                             command: bytes.into(),
                         };

@@ -8,11 +8,13 @@ use crate::command::import::{
     ImportAction, ImportCheckpoint, ImportFence, ImportStep, RaiseImportEpoch,
 };
 use crate::command::probe::{ValidateReads, WriteProbe};
+use crate::command::record::{AwaitRecord, CopyRecord};
 use crate::command::run::{AwaitedKeys, ReadRun, StaleReadVersions, StaleVersions, WriteRun};
 use crate::command::scripting::functions::{
     Function, KeepLibraries, Library, SystemKey, libraries_of, with_libraries,
 };
 use crate::command::scripting::scripts::{ExecScripts, KeepScript, text_of};
+use crate::command::settings::{ChangeSettings, Setting, SettingsChange};
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::txn::barrier::RenewBarrier;
 use crate::command::txn::fetch::Fetch;
@@ -21,7 +23,7 @@ use crate::command::txn::locks::LockSet;
 use crate::command::txn::protocol::{Payload, Step, Txn};
 use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
-use crate::command::txn::resolved::AwaitResolved;
+use crate::command::txn::resolved::{AwaitInvalidations, AwaitResolved};
 use crate::command::txn::staged_write::StagedWrite;
 use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::{Assign, SwapSlots};
@@ -430,6 +432,8 @@ fn coordinator_requests() -> Vec<Parsed> {
         ImportFence { epoch: 300 }.into(),
         RaiseImportEpoch { epoch: 300 }.into(),
         RenewBarrier { id: txn.id }.into(),
+        ChangeSettings::new(SettingsChange::Set([(Setting::Replicas, 5)].into())).into(),
+        CopyRecord { record: Default::default(), slots: Vec::new() }.into(),
         StagedWrite { id: txn.id, command: Payload { staged: 2, tail: key.clone() }, frees: true }
             .into(),
         StagePart {
@@ -449,6 +453,8 @@ fn coordinator_requests() -> Vec<Parsed> {
         SetStagingLease { copy: key.clone(), record: key.clone(), upload: 300, releases: true }
             .into(),
         AwaitResolved { slot: txn.coordinator_slot }.into(),
+        AwaitInvalidations {}.into(),
+        AwaitRecord {}.into(),
         WatchAbsent { keys: vec![key.clone()] }.into(),
         RecordAccess { keys: vec![key.clone()], scripts: vec![key.clone()] }.into(),
         Assign { key: key.clone(), value: None, events: vec![key] }.into(),

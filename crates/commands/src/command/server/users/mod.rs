@@ -2,8 +2,8 @@
 //!
 //! All users are stored under one key in the system database, like the function libraries. They are
 //! therefore as durable as any value, identical on every node, and included in snapshots and
-//! backups. They survive FLUSHALL. The client's node enforces permissions, using its cached copy of
-//! the users ([`Users`]).
+//! backups. They survive FLUSHALL. The client's node enforces permissions, using the [`Users`] of its
+//! cached [cluster record](crate::command::record).
 //!
 //! An unreadable stored value fails closed: reads return [`UNREADABLE`], so only `default` can log
 //! in, and the next update discards the unreadable users.
@@ -23,6 +23,7 @@ use kontiki_types::CollectBTree;
 use kontiki_types::codec::{DecodeError, Field, Reader};
 use kontiki_values::{BadBytes, Reply};
 
+use crate::cluster_record::{ClusterRecord, EncodedUsers};
 use crate::command::Parsed;
 use crate::command::framework::declare::{Keys, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Entry, Flag, Group};
@@ -96,8 +97,8 @@ const ACL: Entry = Entry::new("acl", -2, Group::Server, "6.0.0")
             .differs(DIFFERS),
         Entry::new("acl|load", 2, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
-            .doc("O(1)", "No-op: users are replicated to every node.")
-            .differs("No-op."),
+            .doc("O(1)", "Fails, since there is no ACL file.")
+            .differs("Always fails: users are replicated, and change only by command."),
         Entry::new("acl|log", -2, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
             .syntax("[count|RESET]")
@@ -157,14 +158,13 @@ command! {
     read 180: AllUsers [system_key] { system_key: SystemKey }
 }
 
-/// The stored form of the users: their version, and each user's name and rules.
-type Encoded = (u64, Vec<(Bytes, Vec<Bytes>)>);
-
 /// A snapshot of all users except `default`.
 #[derive(Clone, Debug, Default)]
 pub struct Users {
     /// The version, which increases with every update.
     pub version: u64,
+    /// The version of the cluster record that the users are from, or 0 if they are from their key.
+    pub record_version: u64,
     all: BTreeMap<Bytes, Arc<User>>,
     /// The bytes that the users were parsed from, if any. A login that receives the same bytes
     /// skips parsing.
@@ -183,10 +183,38 @@ impl Users {
     /// # Errors
     /// [`BadBytes`] if the encoding or a rule is invalid.
     pub fn read(bytes: &Bytes) -> Result<Self, BadBytes> {
-        let decoded = Encoded::take(&mut Reader::new(bytes));
+        let decoded = EncodedUsers::take(&mut Reader::new(bytes));
         let (version, all) =
             decoded.map_err(|error| BadBytes::new(format!("ACL users: {error}")))?;
         Ok(Self { source: Some(bytes.clone()), ..Self::parse(version, all, RuleOrigin::Stored)? })
+    }
+
+    /// Returns the users of a cluster record. If they are unreadable, there are none.
+    pub fn of_record(record: &ClusterRecord, before: &Self) -> Self {
+        let mut users = match before.source.as_ref() == Some(&record.users) {
+            true => before.clone(),
+            false => Self::read(&record.users).unwrap_or_default(),
+        };
+        for (name, at) in &record.created_at {
+            if let Some(user) = users.all.get_mut(name).filter(|user| user.created_at != *at) {
+                Arc::make_mut(user).created_at = *at;
+            }
+        }
+        Self { record_version: record.version, ..users }
+    }
+
+    /// Returns the current state of a user, unless it has been deleted since.
+    pub fn current(&self, user: &User) -> Option<&Arc<User>> {
+        self.all.get(&user.name).filter(|current| current.created_at == user.created_at)
+    }
+
+    /// Shares the users that have not changed since `before`, so that [`Arc::ptr_eq`] tells which have.
+    pub fn share_unchanged(&mut self, before: &Self) {
+        for (name, user) in &mut self.all {
+            if let Some(old) = before.all.get(name).filter(|old| *old == user) {
+                *user = Arc::clone(old);
+            }
+        }
     }
 
     /// Builds users from their names and ACL SETUSER rules.
@@ -209,7 +237,7 @@ impl Users {
             Ok((name, Arc::new(user)))
         };
         let all = all.into_iter().map(user).collect::<Result<_, BadBytes>>()?;
-        Ok(Self { version, all, source: None })
+        Ok(Self { version, all, ..Self::default() })
     }
 
     /// Serialises the users.
@@ -234,8 +262,8 @@ impl Users {
     /// returns how the update must interpret its rules.
     fn load_for_change(state: &dyn Access) -> (Self, RuleOrigin) {
         let stored = match typed::get_string(state, &USERS_KEY) {
-            Ok(Some(record)) => Encoded::take(&mut Reader::new(&record.value)).ok(),
-            Ok(None) | Err(_) => Some(Encoded::default()),
+            Ok(Some(record)) => EncodedUsers::take(&mut Reader::new(&record.value)).ok(),
+            Ok(None) | Err(_) => Some(EncodedUsers::default()),
         };
         let origin = if !state.rules().acl_version_3() {
             RuleOrigin::Version2
@@ -262,7 +290,11 @@ impl Users {
         // version increasing even if the stored one was lost, or restored from a backup.
         let version = version.saturating_add(1).max(state.now().millis());
         (
-            Self { version, all: all.into_iter().filter_map(user).collect_btree(), source: None },
+            Self {
+                version,
+                all: all.into_iter().filter_map(user).collect_btree(),
+                ..Self::default()
+            },
             origin,
         )
     }

@@ -199,7 +199,7 @@ proptest! {
             user = user.with_rules(&[rule.into()], origin).unwrap_or(user);
         }
         let all = BTreeMap::from([(user.name.clone(), Arc::new(user.clone()))]);
-        let users = Users { version: 7, all, source: None };
+        let users = Users { version: 7, all, ..Users::default() };
         let read = Users::read(&users.to_bytes()).expect("readable users");
         let decoded = read.get(b"ann").expect("the user");
         for request in ["GET a", "GET ab", "SET a 1", "INCR b", "SELECT 0", "CLIENT ID", "PUBLISH a b"] {

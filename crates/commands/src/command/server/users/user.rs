@@ -13,6 +13,8 @@ use crate::command::framework::error;
 pub struct User {
     /// The username.
     pub name: Bytes,
+    /// The version of the cluster record that has created the user, or 0 if that is unknown.
+    pub(super) created_at: u64,
     is_enabled: bool,
     /// `nopass`: whether any password is accepted.
     is_nopass: bool,
@@ -29,6 +31,7 @@ impl User {
         let (is_enabled, is_nopass, passwords) = (false, false, Vec::new());
         Self {
             name: name.clone(),
+            created_at: 0,
             is_enabled,
             is_nopass,
             passwords,

@@ -1,12 +1,11 @@
-//! The node's cache of ACL users other than `default`, and the `ACL LOG`.
+//! The node's `ACL LOG`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_commands::command::users::Users;
 use kontiki_session::AclDenial;
 use kontiki_types::{Instant, LogTime};
 use kontiki_values::Reply;
@@ -27,10 +26,7 @@ const NAME_BYTES_MAX: usize = 1024;
 const DEFAULT_LOG_COUNT: usize = 10;
 
 #[derive(Default)]
-pub(crate) struct UserCache {
-    users: Mutex<Arc<Users>>,
-    /// A counter incremented on each change of `users`.
-    version: AtomicU64,
+pub(crate) struct AclLog {
     /// The `ACL LOG` entries, newest first.
     acl_log: Mutex<VecDeque<AclLogEntry>>,
     /// The id of the next new entry. `ACL LOG RESET` does not reset it.
@@ -49,26 +45,7 @@ struct AclLogEntry {
     updated: LogTime,
 }
 
-impl UserCache {
-    pub(crate) fn users(&self) -> Arc<Users> {
-        Arc::clone(&self.users.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    pub(crate) fn version(&self) -> u64 {
-        self.version.load(Ordering::Acquire)
-    }
-
-    /// Caches `users` if they are newer, or if the cache is still at version `replaces`. Returns
-    /// the previous users if they were replaced.
-    pub(crate) fn update(&self, users: Arc<Users>, replaces: Option<u64>) -> Option<Arc<Users>> {
-        let mut cached = self.users.lock().unwrap_or_else(PoisonError::into_inner);
-        (users.version > cached.version || replaces == Some(self.version())).then(|| {
-            let before = std::mem::replace(&mut *cached, users);
-            self.version.fetch_add(1, Ordering::Release);
-            before
-        })
-    }
-
+impl AclLog {
     /// Adds a denial to the `ACL LOG`. `client` is the client's `CLIENT LIST` line.
     pub(crate) fn log_denial(&self, denial: AclDenial, client: String) {
         // A copy, since a slice would keep the whole request in memory.
