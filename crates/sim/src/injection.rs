@@ -78,6 +78,7 @@ impl Scenario {
             PairReordered => Self::named("request-chains", chains::keeps_its_order),
             DigestIgnored => Self::named("mr-random", mapreduce_cluster::random),
             ForgottenJobDeleted => Self::named("mr-short-jobs", mapreduce_cluster::short_jobs),
+            LateRevocation => Self::named("oracle", oracle::run_for(bug)),
             BarrierLapseUnnoticed => swarm_with!(is_sharded),
             ReplicaDeletesItself | ScriptAtOldVersion => {
                 Self::named("operations-churn", operations::churn::run)

@@ -1,11 +1,14 @@
 //! Clients that check the guarantees which a history of requests and replies cannot show: those of
-//! pub/sub, client-side caches, Sentinel and backups. A scenario runs them beside its own workload.
+//! pub/sub, client-side caches, Sentinel, backups, rights and settings. A scenario runs them beside its
+//! own workload.
 
 mod backup;
 mod caching;
 mod link;
 mod pubsub;
+mod rights;
 mod sentinel;
+mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -18,7 +21,9 @@ use backup::BackupClients;
 use caching::CachingClients;
 use link::Turn;
 use pubsub::PubSubClients;
+use rights::RightsClients;
 use sentinel::SentinelClients;
+use settings::SettingsClient;
 
 /// The time in which a quiet store must fulfil all guarantees. It spans two gossip intervals, since
 /// only gossip reveals the loss of a node's last messages.
@@ -30,6 +35,8 @@ pub(crate) struct GuaranteeClients {
     caching: Option<CachingClients>,
     sentinel: Option<SentinelClients>,
     backup: Option<BackupClients>,
+    rights: Option<RightsClients>,
+    settings: Option<SettingsClient>,
     random: Random,
     is_active: bool,
 }
@@ -42,6 +49,8 @@ impl GuaranteeClients {
             caching: random.chance(permille).then(CachingClients::default),
             sentinel: random.chance(permille).then(SentinelClients::default),
             backup: random.chance(permille).then(BackupClients::default),
+            rights: random.chance(permille).then(RightsClients::default),
+            settings: (random.chance(permille) && !cluster.has_maxmemory()).then(Default::default),
             random,
             is_active: true,
         }
@@ -50,6 +59,12 @@ impl GuaranteeClients {
     /// Creates only Sentinel clients, which do not delay other requests.
     pub(crate) fn sentinel_only(cluster: &mut StoreCluster, random: Random) -> Self {
         Self { sentinel: Some(SentinelClients::default()), ..Self::new(cluster, 0, random) }
+    }
+
+    /// Creates only the clients that change rights and settings.
+    pub(crate) fn administrators(cluster: &mut StoreCluster, random: Random) -> Self {
+        let (rights, settings) = (Some(Default::default()), Some(Default::default()));
+        Self { rights, settings, ..Self::new(cluster, 0, random) }
     }
 
     /// Lets a backup client stall for longer than a snapshot barrier lasts.
@@ -63,6 +78,8 @@ impl GuaranteeClients {
             && self.caching.is_none()
             && self.sentinel.is_none()
             && self.backup.is_none()
+            && self.rights.is_none()
+            && self.settings.is_none()
     }
 
     /// Checks the replies since the last call, and sends the next requests. Call it about every 50 ms.
@@ -71,6 +88,8 @@ impl GuaranteeClients {
         self.pubsub.iter_mut().try_for_each(|clients| clients.tick(turn))?;
         self.caching.iter_mut().for_each(|clients| clients.tick(turn));
         self.sentinel.iter_mut().try_for_each(|clients| clients.tick(turn))?;
+        self.rights.iter_mut().try_for_each(|clients| clients.tick(turn))?;
+        self.settings.iter_mut().for_each(|client| client.tick(turn));
         self.backup.iter_mut().try_for_each(|clients| clients.tick(turn))
     }
 
@@ -84,12 +103,14 @@ impl GuaranteeClients {
         self.pubsub.iter().try_for_each(|clients| clients.check_settled(cluster))?;
         self.caching.iter().try_for_each(CachingClients::check_settled)?;
         self.sentinel.iter().try_for_each(SentinelClients::check_settled)?;
+        self.settings.iter().try_for_each(|client| client.check_settled(cluster))?;
         self.backup.iter().try_for_each(BackupClients::check_settled)
     }
 
     /// Ends all clients. Their connections stay open, but idle.
     pub(crate) fn finish(&mut self) {
         (self.pubsub, self.caching, self.sentinel, self.backup) = (None, None, None, None);
+        (self.rights, self.settings) = (None, None);
     }
 
     /// Checks that each Sentinel client was served in the last `time`.

@@ -80,11 +80,13 @@ pub enum Feature {
     Migration,
     /// Crashes, partitions, pauses and an unreliable network.
     Faults,
+    /// A last phase that changes rights and settings, under faults.
+    Administration,
 }
 
 impl Feature {
     /// All features.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Pipelines,
         Self::Watch,
         Self::Blocking,
@@ -101,6 +103,7 @@ impl Feature {
         Self::ReadForwarding,
         Self::Migration,
         Self::Faults,
+        Self::Administration,
     ];
 }
 
@@ -172,6 +175,9 @@ pub fn run(seed: u64, config: &OracleConfig) -> Result<Coverage, Violation> {
         coverage.operations += operations;
         coverage.unknown += unknown;
     }
+    if config.features.contains(&Feature::Administration) && random.chance(600) {
+        store.administer(random)?;
+    }
     Ok(coverage)
 }
 
@@ -194,6 +200,7 @@ pub fn run_for(bug: InjectedBug) -> fn(u64) -> Checked {
         WaitingReadPassesLock => |seed| run_with(seed, &[Pipelines]),
         ReadGroupByGroup | ReadsUnlocked => |seed| run_with(seed, &[Pipelines, Contention]),
         DecisionUnkept => |seed| run_with(seed, &[Faults]),
+        LateRevocation => |seed| run_with(seed, &[Administration]),
         _ => |seed| run_with(seed, &[]),
     }
 }

@@ -6,10 +6,12 @@ use bytes::Bytes;
 use kontiki_replica::ownership::{self, CONTROLLER};
 use kontiki_routing::{RequestBody, Target};
 use kontiki_shard::Op;
-use kontiki_types::{ClientId as Session, LogTime, NodeId, Seq, Slot};
+use kontiki_types::{ClientId as Session, LogTime, NodeId, SLOTS, Seq, Slot};
 
 use super::backend::Backend;
+use crate::guarantees::{GuaranteeClients, SETTLE_WITHIN};
 use crate::invariants::{Checked, Violation};
+use crate::random::Random;
 use crate::scenarios::RandomFaults;
 use crate::store_cluster::{Call, ClientId, CompletedCall, StoreCluster};
 use crate::swarm::session_write;
@@ -18,6 +20,8 @@ use crate::swarm::session_write;
 const FAULTS: RandomFaults = RandomFaults { clocks: false, ..RandomFaults::all() };
 /// The time that a cluster has to recover from its faults.
 const RECOVERY_TIME: Duration = Duration::from_secs(7);
+/// The length of [`SimulatedStore::administer`].
+const ADMINISTRATION_TICKS: u32 = 500;
 
 pub(super) struct SimulatedStore {
     cluster: StoreCluster,
@@ -29,6 +33,34 @@ pub(super) struct SimulatedStore {
 impl SimulatedStore {
     pub(super) fn new(cluster: StoreCluster) -> Self {
         Self { cluster, in_flight: Vec::new(), controller_seq: 0 }
+    }
+
+    /// Changes rights and settings under faults, and checks that each reply means what it says. No
+    /// episode may follow, since their keys are not the model's.
+    pub(super) fn administer(&mut self, mut random: Random) -> Checked {
+        const TICK: Duration = Duration::from_millis(20);
+        let mut clients = GuaranteeClients::administrators(&mut self.cluster, random.fork());
+        for _ in 0..ADMINISTRATION_TICKS {
+            match random.below(100) {
+                0..2 => FAULTS.inject(&mut self.cluster)?,
+                2 => self.heal()?,
+                3 => self.migrate(Slot::new(random.below(SLOTS.into()) as u16).unwrap_or_default()),
+                _ => {}
+            }
+            clients.tick(&mut self.cluster)?;
+            self.cluster.run(TICK)?;
+        }
+        self.heal()?;
+        clients.stop();
+        let end = self.cluster.now() + SETTLE_WITHIN;
+        loop {
+            self.cluster.run(50 * TICK)?;
+            clients.tick(&mut self.cluster)?;
+            match clients.check_settled(&self.cluster) {
+                Err(_) if self.cluster.now() < end => {}
+                result => return result,
+            }
+        }
     }
 }
 
