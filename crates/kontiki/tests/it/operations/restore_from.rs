@@ -171,7 +171,8 @@ fn directory_yields_the_last_descendant_despite_a_false_start_and_waits_on_a_for
     back_up("fork", &second.nodes[0].grpc);
     let sixth = recover();
     let reason = await_probe(&sixth.http(1), "/readyz", 503, "forked or unrelated");
-    assert!(reason.contains("(10 keys") && !reason.contains(".backup"), "{reason}");
+    // A large backup's count is its trailer's, which includes the system key of a restored store.
+    assert!(reason.contains("(11 keys") && !reason.contains(".backup"), "{reason}");
     let log = sixth.process(1).stderr();
     let is_listed = |name| log.contains(&format!("{name}.backup"));
     assert!(is_listed("fork") && is_listed("fourth") && !is_listed("first"), "{log}");

@@ -1,6 +1,7 @@
 //! The Redis interface: commands, scripts, limits and stock client libraries.
 
 mod aborted_exec;
+mod acknowledged_changes;
 mod administration;
 mod apps;
 mod client_caching;
