@@ -30,11 +30,6 @@ impl Port {
         }
     }
 
-    /// Returns whether the node has a cluster port of this kind.
-    pub(crate) fn has_cluster_port(self, info: &NodeInfo) -> bool {
-        !self.addresses(info).1.is_empty()
-    }
-
     /// Returns whether the node has a port of this kind.
     pub(crate) fn exists_on(self, info: &NodeInfo) -> bool {
         !self.address(info).is_empty()

@@ -8,10 +8,10 @@
 //! A cluster client sends `DBSIZE`, `SCAN` or `FLUSHALL` to every master and combines the replies,
 //! so each node must answer for the groups that it leads. A plain client sends them to one node,
 //! which must answer for the whole store. The data connections of a cluster library send nothing
-//! that tells them apart from plain ones, so the slot map names a separate *cluster port*, where
-//! the node has one.
+//! that tells them apart from plain ones, so the slot map names a separate *cluster port*.
 //!
-//! Invariant: only the settings, the port and a connection's own commands decide how it is treated.
+//! Invariant: only the settings and the port decide which keys a connection sees. Its commands prove
+//! nothing, since plain clients and monitoring tools request the slot map too.
 
 pub(crate) mod slot_map;
 
@@ -199,19 +199,10 @@ impl ClusterState {
     }
 
     fn is_cluster_client(&self, host: &dyn Host) -> bool {
-        // A client that was given the cluster port sends its per-node commands there, not here.
-        let has_cluster_port = || {
-            let routing = host.routing_table();
-            routing.nodes.get(&host.node_id()).is_some_and(|(me, _)| self.port.has_cluster_port(me))
-        };
         match host.redis_mode() {
             RedisMode::Standalone => false,
             RedisMode::Cluster => true,
-            RedisMode::Auto => {
-                self.is_on_cluster_port
-                    || host.redirect() == Redirect::Always
-                    || self.is_cluster_aware && !has_cluster_port()
-            }
+            RedisMode::Auto => self.is_on_cluster_port || host.redirect() == Redirect::Always,
         }
     }
 }

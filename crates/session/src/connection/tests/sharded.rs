@@ -435,8 +435,7 @@ fn cluster_client_sees_only_led_groups() {
         routing_table: Arc::new(routing_table([1, 2, 1])),
         ..FakeHost::default()
     });
-    client.send("CLUSTER NODES");
-    client.output();
+    client.connection = client.connection.on_cluster_port();
     client.send("DBSIZE");
     let requests = client.take_requests();
     assert_eq!(requests.len(), 2);
@@ -468,8 +467,7 @@ fn cluster_client_sees_only_led_groups() {
         routing_table: Arc::new(routing_table([2, 2, 3])),
         ..FakeHost::default()
     });
-    follower.send("CLUSTER NODES");
-    follower.output();
+    follower.connection = follower.connection.on_cluster_port();
     assert_eq!(follower.reply("DBSIZE"), ":0\r\n");
     assert_eq!(follower.reply("SCAN 0"), "*2\r\n$1\r\n0\r\n*0\r\n");
     assert_eq!(follower.reply("RANDOMKEY"), "$-1\r\n");

@@ -31,9 +31,12 @@ fn port_determines_keyspace_view() {
 }
 
 #[test]
-fn commands_determine_view_without_cluster_port() {
-    assert_eq!(scope(plain_client()), (3, "standalone"));
-    assert_eq!(scope(cluster_client()), (1, "cluster"));
+fn commands_never_narrow_the_view() {
+    for first in ["PING", "READONLY", "CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
+        let mut client = plain_client();
+        client.reply(first);
+        assert_eq!(scope(client), (3, "standalone"), "{first}");
+    }
 }
 
 #[test]
