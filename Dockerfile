@@ -18,7 +18,7 @@ COPY --from=build /src/target/dist/kontiki /usr/local/bin/kontiki
 USER 10001:10001
 WORKDIR /var/lib/kontiki
 VOLUME /var/lib/kontiki
-# Redis, gRPC and HTTP, for `listen = "0.0.0.0:7001"`.
-EXPOSE 7001 7101 7201
+# Redis, gRPC, the cluster port and HTTP, for `listen = "0.0.0.0:7001"`.
+EXPOSE 7001 7101 7161 7201
 ENTRYPOINT ["kontiki"]
 CMD ["node"]

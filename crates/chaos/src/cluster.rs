@@ -307,6 +307,8 @@ impl Cluster {
             .arg("--dir")
             .arg(&node.dir)
             .args(["--listen", &format!("127.0.0.1:{}", node.resp)])
+            // The default could be a port that is reserved for another node.
+            .args(["--listen-cluster", "127.0.0.1:0"])
             .args(["--listen-grpc", &format!("127.0.0.1:{}", node.grpc)])
             .args(["--listen-http", &format!("127.0.0.1:{}", node.http)])
             .args(["--advertise", &advertised_address(id, node.grpc).ip().to_string()])

@@ -98,7 +98,7 @@ pub async fn run_managed(
     budgets.clamp_settings(&mut settings);
     let descriptors = Descriptors::apply(&mut settings);
     settings.live = Some(settings.live());
-    let (listeners, http_listeners) = Listeners::bind(&settings, &management).await?;
+    let (mut listeners, http_listeners) = Listeners::bind(&settings, &management).await?;
     let addresses = listeners.addresses(&http_listeners.plain)?;
     let (stop_sender, stop_receiver) = watch::channel(false);
     let (phase, phases) = watch::channel(Phase::Starting("the node is starting".to_owned()));
@@ -122,6 +122,7 @@ pub async fn run_managed(
         never = loading::reject_all(&listeners, settings.group.request_timeout, reason) => match never {},
         () = &mut stop => return Ok(()),
     };
+    listeners.bind_default_cluster_ports(&settings, notes::bootstrap_version(&directory)).await?;
     clock.end_stage("directory");
     let node =
         Node::start(settings, management, descriptors, directory, listeners, addresses, clock)?;
@@ -445,6 +446,8 @@ impl Node {
                 node: Arc::clone(&node.control),
                 directory: Arc::clone(&directory),
             };
+            let bootstrap_version =
+                notes::bootstrap_version(&directory.lock().unwrap_or_else(PoisonError::into_inner));
             let (security, stop) = (settings.live(), stopped(stop_receiver));
             tokio::spawn(async move {
                 let kv = KvService(Arc::clone(&node));
@@ -452,6 +455,7 @@ impl Node {
                     node: Arc::clone(&node.control),
                     security: security.clone(),
                     peers: peers.clone(),
+                    bootstrap_version,
                 };
                 let limits = settings.grpc_limits;
                 let services = NodeServices { kv, admin, monitor: health, metadata };

@@ -45,7 +45,8 @@ tls:
 ports:
   redis: 6379
   redisTls: 6380
-  # The port that the slot map advertises to Redis Cluster clients.
+  # The port that the slot map advertises to Redis Cluster clients. Unless `tls.required` is set, TLS
+  # clients are given `redisTls` + 160.
   redisCluster: 6381
   grpc: 7101
   http: 7201

@@ -12,8 +12,8 @@ use kontiki_bulk::backup::{Archive, BootstrapSource};
 use kontiki_net::TlsMode;
 use kontiki_net::{Limits, LiveSecurity, PeerConfig};
 use kontiki_node::{
-    Addresses, BackupSchedule, DiskState, GroupConfig, Management, Membership, RaftLimits,
-    Settings, StartError,
+    Addresses, BackupSchedule, ClusterPort, DiskState, GroupConfig, Management, Membership,
+    RaftLimits, Settings, StartError,
 };
 use kontiki_terminal::progress::print_stderr;
 use kontiki_types::NodeId;
@@ -317,8 +317,8 @@ pub(super) fn management(config: &Config, settings: &Settings) -> Result<Managem
 
 fn apply_addresses(config: &Config, settings: &mut Settings) -> Result<()> {
     settings.resp_tls = config.tls_listen.as_deref().map(resolve).transpose()?;
-    settings.resp_cluster = config.listen_cluster.as_deref().map(resolve).transpose()?;
-    settings.resp_cluster_tls = config.tls_listen_cluster.as_deref().map(resolve).transpose()?;
+    settings.resp_cluster = cluster_port(config.listen_cluster.as_deref())?;
+    settings.resp_cluster_tls = cluster_port(config.tls_listen_cluster.as_deref())?;
     settings.resp_plain = config.listen.as_deref() != Some(OFF);
     let listen = config.listen.as_deref().filter(|_| settings.resp_plain);
     let first = match listen {
@@ -361,6 +361,14 @@ fn apply_addresses(config: &Config, settings: &mut Settings) -> Result<()> {
     settings.advertise_grpc = config.advertise_grpc.clone().or(settings.advertise_grpc.take());
     settings.advertise_http.clone_from(&config.advertise_http);
     Ok(())
+}
+
+fn cluster_port(setting: Option<&str>) -> Result<ClusterPort> {
+    Ok(match setting {
+        None => ClusterPort::Default,
+        Some(OFF) => ClusterPort::Off,
+        Some(address) => ClusterPort::At(resolve(address)?),
+    })
 }
 
 fn bytes(size: Size) -> usize {

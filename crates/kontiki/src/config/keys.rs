@@ -149,10 +149,12 @@ sections! {
         /// The cluster port: a second listen address for Redis clients, which the slot map
         /// advertises instead of `listen`. Its connections are treated as cluster clients
         /// ([details](../guide/redis.md#standalone-or-cluster)). Opened only if
-        /// `redis-mode` is `auto` and `redirect` is not `always`. Default: disabled, but
-        /// `kontiki up` sets one.
+        /// `redis-mode` is `auto` and `redirect` is not `always`. `off` disables it. Default: the
+        /// port of `listen` + 160, or any free port if that is taken; `off` for a store that was
+        /// created before cluster version 7.
         listen_cluster: Option<String> = None, "\"127.0.0.1:7161\"";
-        /// The cluster port for clients of `tls-listen`. Default: disabled.
+        /// The cluster port for clients of `tls-listen`. Default: as for `listen-cluster`, but from
+        /// the port of `tls-listen`.
         tls_listen_cluster: Option<String> = None, "\"127.0.0.1:7461\"";
         /// Listen address of a dedicated [Sentinel](../guide/redis.md#sentinel) port, without TLS
         /// and without a password. Most clients do not need it, since the Redis ports answer

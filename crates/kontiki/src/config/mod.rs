@@ -203,13 +203,14 @@ impl Config {
         if self.listen.as_deref() == Some(OFF) && self.tls_listen.is_none() {
             return reject("listen", "is off, so tls-listen must be set");
         }
-        if self.listen_cluster.is_some() && self.listen.as_deref() == Some(OFF) {
+        let is_address = |setting: &Option<String>| setting.as_ref().is_some_and(|it| it != OFF);
+        if is_address(&self.listen_cluster) && self.listen.as_deref() == Some(OFF) {
             return reject(
                 "listen-cluster",
                 "is plain text, but listen is off: use tls-listen-cluster",
             );
         }
-        if self.tls_listen_cluster.is_some() && self.tls_listen.is_none() {
+        if is_address(&self.tls_listen_cluster) && self.tls_listen.is_none() {
             return reject("tls-listen-cluster", "needs tls-listen");
         }
         if self.tls_listen_console.is_some() && self.tls_certificate.is_none() {

@@ -1972,6 +1972,9 @@ pub struct HelloResponse {
     /// All nodes known to the responding node, including itself.
     #[prost(message, repeated, tag = "5")]
     pub members: ::prost::alloc::vec::Vec<NodeInfo>,
+    /// The cluster version at which the store was bootstrapped.
+    #[prost(uint32, tag = "6")]
+    pub bootstrap_version: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CordonRequest {
@@ -2970,9 +2973,10 @@ pub struct DescribeResponse {
     pub members: ::prost::alloc::vec::Vec<NodeInfo>,
     #[prost(uint64, repeated, tag = "8")]
     pub alive: ::prost::alloc::vec::Vec<u64>,
-    /// For an initial member: the configurations and the cluster version at bootstrap.
+    /// For an initial member: the configurations at bootstrap.
     #[prost(message, repeated, tag = "9")]
     pub initial_groups: ::prost::alloc::vec::Vec<InitialGroup>,
+    /// For a member: the cluster version at which the store was bootstrapped.
     #[prost(uint32, tag = "10")]
     pub bootstrap_version: u32,
     /// The node that restores a backup before the cluster serves, or 0. An empty node names itself if

@@ -15,7 +15,7 @@ use kontiki_net::{
 use kontiki_replica::membership::NodeState;
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_routing::{ChangeFailure, ChangeKind, FIRST_GROUP, NodeInfo};
-use kontiki_types::{GroupId, NodeId};
+use kontiki_types::{ClusterVersion, GroupId, NodeId};
 use tonic::{Request, Response, Status};
 
 use crate::audit::Actor;
@@ -37,6 +37,7 @@ pub(crate) struct AdminService {
     pub(crate) node: Arc<ControlPlane>,
     pub(crate) security: LiveSecurity,
     pub(crate) peers: PeerTransport,
+    pub(crate) bootstrap_version: ClusterVersion,
 }
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -330,6 +331,7 @@ impl Admin for AdminService {
             phase: proto::Phase::Member.into(),
             node: me.map(|(info, _)| to_proto(info)),
             members: report.nodes.iter().map(|(info, _)| to_proto(info)).collect(),
+            bootstrap_version: self.bootstrap_version.get().into(),
         }))
     }
 }

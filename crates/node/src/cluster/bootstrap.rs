@@ -169,7 +169,7 @@ async fn join(
         )));
     }
     outdated::check(&response.node)?;
-    Ok(FormatPlan::join(me, response.cluster_id, response.members))
+    Ok(FormatPlan::join(me, response.cluster_id, response.members, response.bootstrap_version))
 }
 
 /// Polls the configured nodes until the node can bootstrap or join. A temporary server answers
@@ -283,7 +283,12 @@ async fn decide(
             DiscoveryStep::Join(via) => {
                 // The running node introduces itself to all members.
                 let answer = answers.remove(&via).unwrap_or_default();
-                return Ok(FormatPlan::join(me.clone(), answer.cluster_id, answer.members));
+                return Ok(FormatPlan::join(
+                    me.clone(),
+                    answer.cluster_id,
+                    answer.members,
+                    answer.bootstrap_version,
+                ));
             }
             DiscoveryStep::Wait(reason) => reason,
         };
@@ -317,13 +322,13 @@ fn format(settings: &Settings, plan: FormatPlan) -> Result<(), StartError> {
     std::fs::create_dir_all(&settings.dir).map_err(unwritable(&settings.dir))?;
     save_peers(&settings.dir, &nodes, me.id)?;
     Directory::format(&RealDisk, &settings.dir, format)?;
+    let mut directory = Directory::open(RealDisk, &settings.dir, Expected::default())?;
+    notes::set_bootstrap_version(&mut directory, bootstrap_version)?;
     if initial_groups.is_empty() {
         info!(cluster = format!("{cluster:016x}"), "joined the cluster");
         return Ok(());
     }
-    let mut directory = Directory::open(RealDisk, &settings.dir, Expected::default())?;
     directory.raise_cluster_version(me.cluster_version)?;
-    notes::set_bootstrap_version(&mut directory, bootstrap_version)?;
     if let Some(restorer) = restorer {
         restorer_note::set_restorer(&mut directory, restorer)?;
     }

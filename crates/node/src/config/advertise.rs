@@ -85,6 +85,12 @@ pub(crate) fn split_host_port(text: &str) -> (&str, Option<u16>) {
     (host.trim_start_matches('[').trim_end_matches(']'), port)
 }
 
+/// Returns whether the host is certainly local.
+pub(crate) fn is_local_host(host: &str) -> bool {
+    let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
+    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(is_local)
+}
+
 #[cfg(test)]
 mod tests {
     use kontiki_types::NodeId;

@@ -3,7 +3,9 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
+use kontiki_types::ClusterVersion;
 use tokio::net::{TcpListener, TcpSocket};
+use tracing::warn;
 
 use crate::config::management::Management;
 use crate::config::settings::Settings;
@@ -43,31 +45,50 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    /// Binds all ports. The HTTP listeners are separate, because they are served first.
+    /// Binds the configured ports. The HTTP listeners are separate, because they are served first.
     pub(crate) async fn bind(
         settings: &Settings,
         management: &Management,
     ) -> Result<(Self, HttpListeners), StartError> {
-        let bind = async |address: SocketAddr| {
-            let resource = format!("the address {address}");
-            let is_in_use = |error: &std::io::Error| error.kind() == ErrorKind::AddrInUse;
-            retry_while_in_use(&resource, is_in_use, || listen(address))
-                .await
-                .map_err(|source| StartError::Bind { address, source })
-        };
         let bind_optional = async |address: Option<SocketAddr>| match address {
             Some(address) => bind(address).await.map(Some),
             None => Ok(None),
         };
         let resp = bind_optional(Some(settings.resp).filter(|_| settings.resp_plain)).await?;
         let resp_tls = bind_optional(settings.resp_tls).await?;
-        let [plain, tls] = settings.cluster_ports();
+        let [plain, tls] = settings.configured_cluster_ports();
         let cluster = [bind_optional(plain).await?, bind_optional(tls).await?];
         let sentinel = bind_optional(management.sentinel_listen).await?;
         let console_tls = bind_optional(management.console_tls_listen).await?;
         let http = HttpListeners { plain: bind(settings.http).await?, console_tls };
         let grpc = bind(settings.grpc).await?.into_std().map_err(StartError::Listener)?;
         Ok((Self { resp, resp_tls, cluster, sentinel, grpc }, http))
+    }
+
+    /// Binds the default cluster ports, which depend on the data directory.
+    ///
+    /// Clients learn these ports from the slot map, so any free port can replace a taken one.
+    pub(crate) async fn bind_default_cluster_ports(
+        &mut self,
+        settings: &Settings,
+        bootstrap_version: ClusterVersion,
+    ) -> Result<(), StartError> {
+        let addresses = settings.default_cluster_ports(bootstrap_version);
+        for (listener, address) in self.cluster.iter_mut().zip(addresses) {
+            let Some(address) = address else { continue };
+            *listener = Some(match bind(address).await {
+                Err(StartError::Bind { source, .. }) if is_in_use(&source) => {
+                    warn!(
+                        %address,
+                        "the default cluster port is in use, so a free port replaces it; set \
+                         listen-cluster or tls-listen-cluster to choose one"
+                    );
+                    bind(SocketAddr::new(address.ip(), 0)).await?
+                }
+                result => result?,
+            });
+        }
+        Ok(())
     }
 
     /// Returns the addresses of the cluster ports, plain and TLS.
@@ -86,6 +107,17 @@ impl Listeners {
             http: local_address(http)?,
         })
     }
+}
+
+/// Binds `address`, and waits a moment if a process that is exiting still has it.
+async fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
+    retry_while_in_use(&format!("the address {address}"), is_in_use, || listen(address))
+        .await
+        .map_err(|source| StartError::Bind { address, source })
+}
+
+fn is_in_use(error: &std::io::Error) -> bool {
+    error.kind() == ErrorKind::AddrInUse
 }
 
 /// A synchronous equivalent of [`TcpListener::bind`].

@@ -2,6 +2,7 @@
 
 pub(crate) mod advertise;
 pub(crate) mod byte_size;
+pub(crate) mod cluster_port;
 pub(crate) mod descriptors;
 pub(crate) mod listeners;
 pub(crate) mod management;

@@ -126,9 +126,9 @@ pub struct Settings {
     /// The client certificate policy of `resp_tls`.
     pub client_certificates: ClientCertificates,
     /// The cluster port, which the slot map advertises instead of `resp`.
-    pub resp_cluster: Option<SocketAddr>,
+    pub resp_cluster: ClusterPort,
     /// The TLS cluster port, which the slot map advertises instead of `resp_tls`.
-    pub resp_cluster_tls: Option<SocketAddr>,
+    pub resp_cluster_tls: ClusterPort,
     /// The listen address for peers and native clients.
     pub grpc: SocketAddr,
     /// The listen address for metrics and health checks.
@@ -202,6 +202,17 @@ pub struct Settings {
     pub move_stops: Option<PathBuf>,
 }
 
+/// The setting of a cluster port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterPort {
+    /// At a fixed offset from the Redis port, unless the store predates that default.
+    Default,
+    /// Disabled.
+    Off,
+    /// On this address.
+    At(SocketAddr),
+}
+
 impl Settings {
     /// Returns the default settings for node `id` in `dir`. It listens on loopback, on ports
     /// `base_port + id`, `base_port + 100 + id` and `base_port + 200 + id`, or on ephemeral ports
@@ -218,8 +229,8 @@ impl Settings {
             resp_plain: true,
             resp_tls: None,
             client_certificates: ClientCertificates::default(),
-            resp_cluster: None,
-            resp_cluster_tls: None,
+            resp_cluster: ClusterPort::Default,
+            resp_cluster_tls: ClusterPort::Default,
             grpc: port(100),
             http: port(200),
             advertise: None,
@@ -255,12 +266,6 @@ impl Settings {
             allocator: None,
             move_stops: None,
         }
-    }
-
-    /// Returns the cluster ports to open, plain and TLS: none if all clients are treated alike.
-    pub(crate) fn cluster_ports(&self) -> [Option<SocketAddr>; 2] {
-        let is_needed = self.redis_mode == RedisMode::Auto && self.redirect != Redirect::Always;
-        [self.resp_cluster, self.resp_cluster_tls].map(|address| address.filter(|_| is_needed))
     }
 
     /// Returns the security settings in effect at runtime.

@@ -1,10 +1,10 @@
 //! Validation of settings at startup.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use kontiki_net::ClientCertificates;
 
-use crate::config::advertise::split_host_port;
+use crate::config::advertise::{is_local_host, split_host_port};
 use crate::config::settings::{Membership, Settings};
 
 impl Settings {
@@ -22,7 +22,8 @@ impl Settings {
         let plain = Some(self.resp).filter(|_| self.resp_plain);
         // A port that requires client certificates needs no password.
         let is_open = self.client_certificates != ClientCertificates::Required;
-        let [cluster, cluster_tls] = self.cluster_ports();
+        // A default cluster port has the host of its Redis port.
+        let [cluster, cluster_tls] = self.configured_cluster_ports();
         let open =
             [plain, cluster, self.resp_tls.filter(|_| is_open), cluster_tls.filter(|_| is_open)];
         if let Some(open) = open.into_iter().flatten().find(is_exposed)
@@ -67,17 +68,12 @@ fn check_advertised_address(settings: &Settings) -> Option<String> {
     ))
 }
 
-/// Returns whether the host is certainly local.
-fn is_local_host(host: &str) -> bool {
-    let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
-    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(is_local)
-}
-
 #[cfg(test)]
 mod tests {
     use kontiki_types::NodeId;
 
     use super::*;
+    use crate::config::settings::ClusterPort;
 
     fn settings(advertise: Option<&str>) -> Settings {
         let mut settings = Settings::new(NodeId(1), "dir".into(), 7000);
@@ -89,7 +85,7 @@ mod tests {
     #[test]
     fn exposed_cluster_port_requires_password() {
         let mut settings = Settings::new(NodeId(1), "dir".into(), 7000);
-        settings.resp_cluster = "0.0.0.0:7161".parse().ok();
+        settings.resp_cluster = ClusterPort::At("0.0.0.0:7161".parse().expect("an address"));
         assert!(settings.refusal().expect("refused").contains("0.0.0.0:7161"));
     }
 

@@ -72,6 +72,9 @@ spec:
             - {name: http, containerPort: {{ .Values.ports.http }}}
             {{- if .Values.tls.existingSecret }}
             - {name: redis-tls, containerPort: {{ .Values.ports.redisTls }}}
+            {{- if not .Values.tls.required }}
+            - {name: tls-cluster, containerPort: {{ add .Values.ports.redisTls 160 }}}
+            {{- end }}
             {{- end }}
             {{- if .Values.ports.sentinel }}
             - {name: sentinel, containerPort: {{ .Values.ports.sentinel }}}

@@ -10,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use kontiki_node::CLUSTER_PORT_OFFSET;
 use kontiki_platform::free_ports::FreePorts;
 
 use super::children::LocalNode;
@@ -18,9 +19,6 @@ use crate::cli::UpArgs;
 /// The offsets of a node's ports from its Redis port.
 const GRPC_OFFSET: u16 = 100;
 const HTTP_OFFSET: u16 = 200;
-/// Below the HTTP offset, so it does not widen the cluster's port range. It is not a round number,
-/// which avoids collisions with other clusters on round base ports.
-const CLUSTER_OFFSET: u16 = 160;
 
 /// The time to wait for a port, as a node does. A killed process keeps its sockets for a moment.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,7 +40,7 @@ pub(super) fn plan_nodes(args: &UpArgs, ids: RangeInclusive<u64>) -> Result<Vec<
             id,
             dir: args.dir.join(format!("node-{id}")),
             resp: port(0)?,
-            cluster: port(CLUSTER_OFFSET)?,
+            cluster: port(CLUSTER_PORT_OFFSET)?,
             grpc: port(GRPC_OFFSET)?,
             http: port(HTTP_OFFSET)?,
             pid: 0,

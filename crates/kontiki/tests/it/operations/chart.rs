@@ -81,7 +81,8 @@ impl Release {
         let (_root, dir) = temp_dir();
         create_secrets(&dir);
         let hosts: Vec<Ipv4Addr> = (0..5).map(|at| host(at).parse().expect("an address")).collect();
-        let port = ports::free_base_port(&hosts, &[0, 1, 2, 3, 4, 5]).expect("free ports");
+        let port =
+            ports::free_base_port(&hosts, &[0, 1, 2, 3, 4, 5, 160, 161]).expect("free ports");
         let (pods, container, hook) = Default::default();
         Some(Self { pods, container, hook, python, dir, port, _root })
     }

@@ -166,7 +166,7 @@ struct Hosts {
 /// Returns a base port whose derived ports are also free.
 fn free_ports() -> u16 {
     let hosts = [1, 2, 3].map(|host| Ipv4Addr::new(127, 0, 0, host));
-    ports::free_base_port(&hosts, &[0, 100, 200, 400]).expect("free ports")
+    ports::free_base_port(&hosts, &[0, 100, 160, 200, 400, 560]).expect("free ports")
 }
 
 impl Hosts {
@@ -349,7 +349,7 @@ fn check_redis_cli_tls(hosts: &Hosts) {
     };
     assert_eq!(cli(&["GET", "k"]), "v\n");
     let nodes = cli(&["CLUSTER", "NODES"]);
-    assert!(nodes.contains(&format!("{}:{}@", host.address, hosts.port + 400)), "{nodes}");
+    assert!(nodes.contains(&format!("{}:{}@", host.address, hosts.port + 560)), "{nodes}");
 }
 
 /// Runs the examples of connecting and of users, and checks the errors for bad credentials.

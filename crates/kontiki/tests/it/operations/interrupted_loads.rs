@@ -110,7 +110,8 @@ struct Fixture {
 impl Fixture {
     fn new(settings: &[&str]) -> Self {
         let ((_root, dir), runtime) = (temp_dir(), Runtime::new().expect("a runtime"));
-        let port = ports::free_base_port(&[[127, 0, 0, 1].into()], &[0, 100, 200]).expect("ports");
+        let port =
+            ports::free_base_port(&[[127, 0, 0, 1].into()], &[0, 100, 160, 200]).expect("ports");
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a free port");
         let (proxy, (sender, calls)) =
             (listener.local_addr().expect("an address").to_string(), mpsc::channel());

@@ -12,6 +12,7 @@ mod barrier;
 mod busy_clusters;
 mod chart;
 mod closed_stdout;
+mod cluster_port;
 mod cluster_settings;
 mod config_check;
 mod config_precedence;

@@ -18,7 +18,7 @@ fn cluster_forms_although_lookups_outlast_the_connect_timeout() {
         return skipped("strace is not available");
     }
     let (_root, dir) = temp_dir();
-    let base = ports::free_base_port(&[Ipv4Addr::LOCALHOST], &[1, 2, 101, 102, 201, 202])
+    let base = ports::free_base_port(&[Ipv4Addr::LOCALHOST], &[1, 2, 101, 102, 161, 162, 201, 202])
         .expect("free ports");
     let started = Instant::now();
     let _nodes = [1, 2].map(|id| {

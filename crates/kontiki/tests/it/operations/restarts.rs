@@ -14,6 +14,7 @@ fn restart(cluster: &Cluster, dir: &Path, index: usize) -> Process {
     let mut command = Command::new(kontiki());
     command.args(["node", "--id", &id.to_string(), "--listen", &node.resp]);
     command.args(["--listen-grpc", &node.grpc, "--listen-http", &node.http]);
+    command.args(["--listen-cluster", "127.0.0.1:0"]);
     command.arg("--dir").arg(dir.join(format!("data/node-{id}")));
     Process::spawn(command.stdout(Stdio::null())).expect("spawn the process")
 }

@@ -29,7 +29,8 @@ fn assert_refused(dir: &Path, line: &str, expected: &str) -> String {
 #[test]
 fn one_command_starts_a_durable_node() {
     let (_root, dir) = temp_dir();
-    let port = ports::free_base_port(&[Ipv4Addr::LOCALHOST], &[0, 100, 200]).expect("free ports");
+    let port =
+        ports::free_base_port(&[Ipv4Addr::LOCALHOST], &[0, 100, 160, 200]).expect("free ports");
     let [resp, grpc, http] = [0, 100, 200].map(|offset| format!("127.0.0.1:{}", port + offset));
     let start = |visits: &str| {
         let mut node = command(&dir, &format!("node --port {port} --maxmemory 2gb"));

@@ -14,8 +14,9 @@ use tempfile::TempDir;
 
 use super::{Client, TIMEOUT, http, kontiki, temp_dir};
 
-/// The offsets of the gRPC, HTTP and Sentinel ports from the Redis port.
+/// The offsets of the gRPC, cluster, HTTP and Sentinel ports from the Redis port.
 const GRPC: u16 = 100;
+const CLUSTER: u16 = 160;
 const HTTP: u16 = 200;
 const SENTINEL: u16 = 300;
 
@@ -47,7 +48,8 @@ pub(crate) struct Nodes {
 impl Nodes {
     pub(crate) fn new() -> Self {
         let hosts: Vec<Ipv4Addr> = (21..=29).map(|host| Ipv4Addr::new(127, 0, 0, host)).collect();
-        let port = ports::free_base_port(&hosts, &[0, GRPC, HTTP, SENTINEL]).expect("free ports");
+        let port =
+            ports::free_base_port(&hosts, &[0, GRPC, CLUSTER, HTTP, SENTINEL]).expect("free ports");
         let (_root, dir) = temp_dir();
         Self { processes: BTreeMap::new(), port, dir, _root }
     }
@@ -62,6 +64,10 @@ impl Nodes {
 
     pub(crate) fn grpc(&self, id: u64) -> String {
         self.address(id, GRPC)
+    }
+
+    pub(crate) fn cluster_port(&self, id: u64) -> String {
+        self.address(id, CLUSTER)
     }
 
     pub(crate) fn http(&self, id: u64) -> String {

@@ -65,18 +65,21 @@ impl FormatPlan {
             initial_groups: groups
                 .map(|it| (GroupId(it.id), it.members.iter().map(member).collect()))
                 .collect(),
-            bootstrap_version: ClusterVersion::at_most(
-                u8::try_from(peer.bootstrap_version).unwrap_or(u8::MAX),
-            ),
             restorer: restorer(&peer),
-            ..Self::join(me, peer.cluster_id, peer.members)
+            ..Self::join(me, peer.cluster_id, peer.members, peer.bootstrap_version)
         }
     }
 
     /// Plans a node without replicas.
-    pub(super) fn join(me: NodeInfo, cluster: u64, nodes: Vec<proto::NodeInfo>) -> Self {
-        let (initial_groups, bootstrap_version) = Default::default();
-        Self { me, cluster, nodes, initial_groups, bootstrap_version, restorer: None }
+    pub(super) fn join(
+        me: NodeInfo,
+        cluster: u64,
+        nodes: Vec<proto::NodeInfo>,
+        bootstrap_version: u32,
+    ) -> Self {
+        let bootstrap_version =
+            ClusterVersion::at_most(u8::try_from(bootstrap_version).unwrap_or(u8::MAX));
+        Self { me, cluster, nodes, initial_groups: Vec::new(), bootstrap_version, restorer: None }
     }
 }
 

@@ -54,6 +54,7 @@ impl Admin for BootstrapService {
             phase: proto::Phase::Founding.into(),
             node: self.0.node.clone(),
             members: self.0.node.iter().cloned().collect(),
+            bootstrap_version: 0,
         }))
     }
 
