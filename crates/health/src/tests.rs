@@ -95,6 +95,20 @@ fn node_without_replicas_is_not_healthy_until_its_directory_is_admitted() {
 }
 
 #[test]
+fn starting_node_is_not_healthy_even_without_a_vote() {
+    let mut survey = healthy(3);
+    let starting = NodeReport {
+        readiness: Readiness::Starting,
+        replicas: [].into(),
+        ..survey.reports[&3].clone()
+    };
+    survey.nodes.insert(4);
+    survey.reports.insert(4, starting);
+    let summary = verdict(&survey).summary;
+    assert_eq!(summary, "Degraded, but any one more node can fail: node 4 is catching up");
+}
+
+#[test]
 fn advises_on_zones() {
     for (zones, advice) in [
         (["a", "b", "c"], None),

@@ -230,6 +230,10 @@ impl Survey {
             Some(_) if report.is_some_and(|it| it.incarnation == 0) => Condition::Empty,
             Some(_) if report.is_some_and(|it| !it.is_admitted) => Condition::CatchingUp,
             Some(Readiness::Stopping) => Condition::Stopping,
+            // A node also reports that it is starting while it waits for a group's leader.
+            Some(Readiness::Starting) if groups.iter().all(|it| it.leader != 0) => {
+                Condition::CatchingUp
+            }
             Some(Readiness::Starting | Readiness::Ready) => Condition::Healthy,
         };
         let mut blocker = None;

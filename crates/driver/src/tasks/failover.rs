@@ -2,7 +2,7 @@
 //!
 //! Once a client has asked for the master, every node pings it. A node that cannot reach it polls
 //! the others. If a majority cannot, the healthiest of them becomes the master. A master that is
-//! sick or cordoned is replaced too, and then disconnects its clients.
+//! sick, cordoned or catching up is replaced too, and then disconnects its clients.
 //!
 //! Most Sentinel clients ask for the master again only when their connection closes. They cannot be
 //! told from other clients, and may still be on any earlier master. So every node that is cut off
@@ -88,7 +88,9 @@ impl Failover {
         if self.demoted_until.take_if(|at| *at <= now).is_some()
             && context.core.health().better_master(context.id()).is_some()
         {
-            warn!("this node is sick or cordoned: closing connections for Sentinel failover");
+            warn!(
+                "this node is sick, cordoned or catching up: closing connections for Sentinel failover"
+            );
             context.notify(Notice::CloseAll);
         }
         if self.partition_check_at <= now {
@@ -133,7 +135,7 @@ impl Failover {
         }
     }
 
-    /// Takes over from a sick or cordoned master, if this node is the best successor.
+    /// Takes over from a master that is unfit, if this node is the best successor.
     pub(crate) fn on_health_checked(context: &mut Context) {
         let (own, me) = (&context.metadata.own, context.id());
         if value(own.master) != 0

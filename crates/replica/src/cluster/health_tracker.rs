@@ -250,7 +250,7 @@ impl TrackedNode {
                 .filter_map(|(&peer, &micros)| Some((peer, Duration::from_micros(micros?))))
                 .collect_btree(),
             unreachable,
-            is_started: nodes.get(report.node).is_some_and(|it| it.readiness == Readiness::Ready),
+            readiness: nodes.get(report.node).map_or(Readiness::Starting, |it| it.readiness),
         }
     }
 }

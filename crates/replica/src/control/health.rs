@@ -69,8 +69,9 @@ impl ControlPlane {
         let Some(configuration) = context.gossip.configuration() else { return BTreeMap::new() };
         let (health, mut nodes) = (&self.health.view, context.nodes());
         nodes.retain(|(info, is_alive)| *is_alive && info.readiness == Readiness::Ready);
-        let best = nodes.iter().map(|(info, _)| health.rank(info.id)).min();
-        nodes.retain(|(info, _)| Some(health.rank(info.id)) == best);
+        // The view may not show yet that a node is ready.
+        let best = nodes.iter().map(|(info, _)| health.rank_when_ready(info.id)).min();
+        nodes.retain(|(info, _)| Some(health.rank_when_ready(info.id)) == best);
         placement::leaders(
             configuration,
             &context.replicas.voters(CONTROLLER).unwrap_or_default(),

@@ -135,8 +135,7 @@ impl Core {
         if self.context.nodes.me().readiness != Readiness::Starting {
             return self.catch_up.stop();
         }
-        let is_caught_up = || self.context.replicas.values().all(Group::is_caught_up_with_leader);
-        if self.catch_up.poll(self.context.now, is_caught_up) {
+        if self.catch_up.poll(self.context.now, &mut self.context.replicas) {
             self.context.nodes.set_readiness(Readiness::Ready, self.context.now);
             self.context.replicas.finish_starting();
             self.context.gossip.routing_changed();

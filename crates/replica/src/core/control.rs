@@ -60,7 +60,13 @@ impl Core {
 
     fn yield_to_healthier_nodes(&mut self) {
         let (me, health) = (self.context.nodes.id(), Arc::clone(&self.control.health.view));
-        let is_better = |node| health.rank(node) < health.rank(me) && health.are_linked(me, node);
+        // A node that only waits for other groups' leaders serves its own groups well.
+        let is_replaying = self.context.replicas.led().any(|(_, group)| group.is_replaying());
+        let is_better = |node| {
+            health.rank(node) < health.rank(me)
+                && (is_replaying || health.rank_when_ready(node) < health.rank_when_ready(me))
+                && health.are_linked(me, node)
+        };
         if self.control.health.transfer_at <= self.context.now
             && self.context.nodes.peer_ids().any(is_better)
             && self.transfer_leaderships_to(&is_better)

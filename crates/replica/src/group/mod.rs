@@ -20,6 +20,7 @@ mod outbox;
 mod participants;
 mod publications;
 mod reads;
+mod replay;
 mod retention;
 mod staging;
 mod throttle;
@@ -56,6 +57,7 @@ use membership::Changes;
 use outbox::Outbox;
 use publications::Publications;
 use reads::Reads;
+use replay::Replay;
 use retention::Retention;
 use throttle::Throttle;
 use writes::{PendingWrite, Writes};
@@ -229,6 +231,7 @@ pub(crate) struct Group {
 
     /// Whether the node is still starting; see [`Group::set_starting`].
     is_starting: bool,
+    replay: Replay,
     /// Whether the node is sick, so that a follower forwards its requests.
     is_bypassed: bool,
     /// This group's entries in the node-level indexes.
@@ -268,6 +271,7 @@ impl Group {
         clock: GroupClock,
         log_keep_bytes: u64,
     ) -> Self {
+        let replay = Replay::new(state.applied.index, raft.last().index);
         let mut group = Self {
             id,
             me,
@@ -293,6 +297,7 @@ impl Group {
             eviction: Eviction::default(),
             retry_at: Instant::MAX,
             is_starting: false,
+            replay,
             is_bypassed: false,
             scheduled: Scheduled::default(),
         };
@@ -317,26 +322,37 @@ impl Group {
     }
 
     /// Returns whether another replica would answer sooner: this one is not a voter yet, its log
-    /// lags the leader's, or the node is sick, or is starting and has much of its log left to apply.
+    /// lags the leader's, or the node is sick, or is starting and still replays its log.
     pub(crate) fn is_behind(&self) -> bool {
         let is_voter = || self.raft.membership().is_voter(self.me);
-        let is_replaying =
-            || self.is_starting && self.raft.leader().is_some() && !self.is_apply_caught_up();
         !self.is_leader()
             && (self.is_bypassed
                 || !is_voter()
                 || self.raft.commit_lag() > LAG_ENTRIES_MAX
-                || is_replaying())
+                || self.is_replaying())
     }
 
-    fn is_apply_caught_up(&self) -> bool {
-        self.state.applied.index.0 + LAG_ENTRIES_MAX >= self.raft.last().index.0
+    /// Returns whether the node is starting, and this replica of a group with a leader has yet to
+    /// apply its log.
+    pub(crate) fn is_replaying(&self) -> bool {
+        let applied = self.state.applied.index;
+        self.is_starting
+            && self.raft.leader().is_some()
+            && (self.replay.is_pending(applied)
+                || applied.0 + LAG_ENTRIES_MAX < self.raft.last().index.0)
+    }
+
+    /// Advances the catch-up rounds. Returns whether the replica has applied more of its backlog.
+    pub(crate) fn poll_replay(&mut self, now: Instant) -> bool {
+        let committed = Index(self.raft.commit().0.saturating_add(self.raft.commit_lag()));
+        let end = committed.max(self.raft.last().index);
+        self.replay.poll(now, self.state.applied.index, end, self.raft.leader().is_some())
     }
 
     /// Returns whether the replica has a leader, possibly itself, and has caught up.
     pub(crate) fn is_caught_up_with_leader(&self) -> bool {
-        self.is_removed()
-            || self.raft.leader().is_some() && !self.is_behind() && self.is_apply_caught_up()
+        let has_replayed = self.replay.is_done() && !self.is_replaying();
+        self.is_removed() || self.raft.leader().is_some() && has_replayed && !self.is_behind()
     }
 
     /// Returns the index of the last applied entry.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kontiki_routing::Readiness;
 use kontiki_types::NodeId;
 
 use super::judge::Sickness;
@@ -23,8 +24,8 @@ pub struct NodeVitals {
     pub round_trips: BTreeMap<NodeId, Duration>,
     /// The running nodes that it does not reach.
     pub unreachable: Vec<NodeId>,
-    /// Whether it is neither starting nor stopping.
-    pub(crate) is_started: bool,
+    /// Whether it is starting, ready or stopping.
+    pub(crate) readiness: Readiness,
     /// Whether it is sick only by hysteresis.
     pub(crate) is_recovering: bool,
 }
@@ -71,13 +72,18 @@ impl ClusterHealth {
     /// Returns a node's rank as a leader or as the Sentinel master. Lower is better. Leaders that all
     /// nodes reach keep even a partitioned node's replicas current.
     pub fn rank(&self, node: NodeId) -> impl Ord + Copy + use<> {
-        (self.handicap(node), self.nodes.get(&node).is_some_and(|it| it.has_broken_link))
+        (self.handicap(node), self.has_broken_link(node))
+    }
+
+    /// Returns the rank that a node has once it has caught up.
+    pub(crate) fn rank_when_ready(&self, node: NodeId) -> impl Ord + Copy + use<> {
+        (self.sickness(node), self.cordoned.contains(&node), self.has_broken_link(node))
     }
 
     /// Returns the node that should replace a running Sentinel master, if any.
     pub fn better_master(&self, master: NodeId) -> Option<NodeId> {
-        let started = self.nodes.iter().filter(|(_, it)| it.is_started).map(|(node, _)| *node);
-        let best = started.min_by_key(|node| self.rank(*node))?;
+        let ready = self.nodes.iter().filter(|(_, it)| it.readiness == Readiness::Ready);
+        let best = ready.map(|(node, _)| *node).min_by_key(|node| self.rank(*node))?;
         (self.nodes.contains_key(&master) && self.handicap(best) < self.handicap(master))
             .then_some(best)
     }
@@ -88,7 +94,34 @@ impl ClusterHealth {
             && self.nodes.get(&to).is_some_and(|it| !it.unreachable.contains(&from))
     }
 
-    fn handicap(&self, node: NodeId) -> (Option<Sickness>, bool) {
-        (self.sickness(node), self.cordoned.contains(&node))
+    fn has_broken_link(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|it| it.has_broken_link)
+    }
+
+    /// Returns the reasons to keep clients off a node, worst first. The first two fail `/readyz`.
+    fn handicap(&self, node: NodeId) -> (Option<Sickness>, bool, bool) {
+        let is_starting =
+            self.nodes.get(&node).is_some_and(|it| it.readiness == Readiness::Starting);
+        (self.sickness(node), is_starting, self.cordoned.contains(&node))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn starting_node_ranks_below_every_ready_one() {
+        let vitals = |readiness| NodeVitals { readiness, ..NodeVitals::default() };
+        let [starting, cordoned] = [NodeId(1), NodeId(2)];
+        let health = ClusterHealth {
+            nodes: [(starting, vitals(Readiness::Starting)), (cordoned, vitals(Readiness::Ready))]
+                .into(),
+            cordoned: [cordoned].into(),
+            ..ClusterHealth::default()
+        };
+        assert!(health.rank(cordoned) < health.rank(starting));
+        assert_eq!(health.better_master(starting), Some(cordoned));
+        assert_eq!(health.better_master(cordoned), None);
     }
 }

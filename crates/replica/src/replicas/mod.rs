@@ -158,6 +158,15 @@ impl Replicas {
         }
     }
 
+    /// Advances the catch-up of every replica. Returns whether any has applied more of its backlog.
+    pub(crate) fn poll_replay(&mut self, now: Instant) -> bool {
+        let mut has_progressed = false;
+        for (_, group) in self.groups.iter_mut() {
+            has_progressed |= group.poll_replay(now);
+        }
+        has_progressed
+    }
+
     /// Notifies every replica that the node has finished starting.
     pub(crate) fn finish_starting(&mut self) {
         self.groups.iter_mut().for_each(|(_, group)| group.set_starting(false));

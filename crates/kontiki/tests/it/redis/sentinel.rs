@@ -4,13 +4,13 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use kontiki_testkit::process::{Logs, Process, tail};
 use kontiki_testkit::skip::skipped;
 
 use crate::support::libraries::{applications, scripts_dir};
-use crate::support::{Client, Nodes, TIMEOUT, WireClient, figure, until};
+use crate::support::{Client, Nodes, TIMEOUT, WireClient, await_probe, figure, until};
 
 const ASK: [&str; 3] = ["SENTINEL", "get-master-addr-by-name", "mymaster"];
 
@@ -136,6 +136,55 @@ fn partitioned_master_disconnects_its_clients() {
     others(master).into_iter().for_each(|id| nodes.process(id).signal("CONT"));
     nodes.await_ready();
     assert_eq!(nodes.client(master).text(&["GET", "k"]), "v");
+}
+
+/// Regression test: a node that still replayed its log became the master, and answered `CLUSTERDOWN`.
+/// A peer that restarted meanwhile took it for a clone.
+#[test]
+#[ignore = "slow"]
+fn replaying_node_is_neither_master_nor_healthy_nor_a_clone() {
+    if kontiki_testkit::skip::lacks_loopback_aliases() {
+        return;
+    }
+    let start_node = |nodes: &mut Nodes, id| {
+        let sentinel = nodes.sentinel(id);
+        nodes.start(id, 3, &["--listen-sentinel", &sentinel]);
+    };
+    let mut nodes = Nodes::new();
+    (1..=3).for_each(|id| start_node(&mut nodes, id));
+    nodes.await_ready();
+    let mut client = nodes.client(3);
+    let elements: Vec<String> = (0..50_000_u64).map(|n| (n * 7919 % 50_021).to_string()).collect();
+    let push = ["RPUSH", "list"].into_iter().chain(elements.iter().map(String::as_str));
+    client.text(&push.collect::<Vec<_>>());
+    client.text(&["SET", "k", "v"]);
+    // Few entries, whose replay takes about as long as they did.
+    let until_at = Instant::now() + Duration::from_secs(10);
+    while Instant::now() < until_at {
+        client.text(&["SORT", "list", "ALPHA", "LIMIT", "0", "1", "STORE", "first"]);
+    }
+    agreed_master(&nodes, &[1, 2, 3]);
+    nodes.kill(1);
+    let master = agreed_master(&nodes, &[2, 3]);
+    let current = 5 - master;
+    start_node(&mut nodes, 1);
+    await_probe(&nodes.http(1), "/readyz", 503, "the node is catching up");
+    await_probe(&nodes.http(current), "/health", 200, "node 1 is catching up");
+
+    // Node 1 would win by its id.
+    nodes.kill(master);
+    assert_eq!(agreed_master(&nodes, &[1, current]), current);
+    for id in [current, 1] {
+        let read = until("a leader", || nodes.client(id).run(&["GET", "k"]).ok());
+        assert_eq!(read.as_deref(), Some("v"));
+    }
+
+    start_node(&mut nodes, master);
+    until("the end of the replay", || {
+        let health = await_probe(&nodes.http(master), "/health", 200, "");
+        assert!(!health.contains("clone"), "{health}");
+        health.contains("Healthy: any one node can fail").then_some(())
+    });
 }
 
 /// The programs in `tests/clients/sentinel`. Each prints the Unix time in milliseconds after every
