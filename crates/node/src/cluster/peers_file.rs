@@ -31,6 +31,10 @@ struct PeerRecord {
     http: String,
     #[serde(default)]
     level: u8,
+    /// Within a boot, `Ready` supersedes `Starting`. A peer that was wrongly restored as ready would
+    /// have its own announcements taken for those of a clone.
+    #[serde(default)]
+    is_starting: bool,
 }
 
 /// The known peers, and the file that stores them.
@@ -70,6 +74,7 @@ pub(crate) fn write<'a>(dir: &Path, peers: impl Iterator<Item = &'a NodeInfo>) -
             grpc: peer.grpc.clone(),
             http: peer.http.clone(),
             level: peer.cluster_version.get(),
+            is_starting: peer.readiness == Readiness::Starting,
         })
         .collect();
     let bytes = serde_json::to_vec_pretty(&records).map_err(io::Error::other)?;
@@ -98,9 +103,23 @@ pub(crate) fn read(dir: &Path) -> Result<Vec<NodeInfo>, StartError> {
         resp_cluster_tls: record.resp_cluster_tls,
         grpc: record.grpc,
         http: record.http,
-        readiness: Readiness::Ready,
+        readiness: if record.is_starting { Readiness::Starting } else { Readiness::Ready },
         cluster_version: ClusterVersion::at_most(record.level),
         version_max: ClusterVersion::at_most(record.level),
     });
     Ok(infos.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn starting_peer_is_not_restored_as_ready() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let peers = [Readiness::Starting, Readiness::Ready]
+            .map(|readiness| NodeInfo { boot: 2, readiness, ..NodeInfo::default() });
+        write(dir.path(), peers.iter()).expect("written");
+        assert_eq!(read(dir.path()).expect("read"), peers);
+    }
 }
