@@ -117,8 +117,11 @@ mod tests {
     #[test]
     fn starting_peer_is_not_restored_as_ready() {
         let dir = tempfile::tempdir().expect("a directory");
-        let peers = [Readiness::Starting, Readiness::Ready]
-            .map(|readiness| NodeInfo { boot: 2, readiness, ..NodeInfo::default() });
+        let peers = [Readiness::Starting, Readiness::Ready].map(|readiness| NodeInfo {
+            boot: 2,
+            readiness,
+            ..NodeInfo::default()
+        });
         write(dir.path(), peers.iter()).expect("written");
         assert_eq!(read(dir.path()).expect("read"), peers);
     }

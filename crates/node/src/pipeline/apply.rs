@@ -186,13 +186,16 @@ where
 
 /// Starts the apply thread.
 pub(crate) fn start<E: Engine>(
-    stage: ApplyStage<E>,
+    mut stage: ApplyStage<E>,
     scheduler: SharedScheduler,
 ) -> std::io::Result<(ApplyHandle, Arc<dyn StateAccess>)>
 where
     <E::Store as GroupStore>::Persister: Send,
 {
     let events = stage.node.local.events.clone();
+    if let Err(error) = stage.publish_key_counts() {
+        events.send(Input::StageFailed(error));
+    }
     let stage = Arc::new(Mutex::new(stage));
     Ok((ApplyHandle::start(Arc::clone(&stage) as _, scheduler, events)?, stage))
 }
@@ -241,7 +244,8 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
             return self.publish_stats(group, &start, applied);
         }
         self.published.remove(group);
-        self.stage.finish_install(self.installer.result(group), &mut self.outputs)
+        self.stage.finish_install(self.installer.result(group), &mut self.outputs)?;
+        self.publish_key_counts()
     }
 
     fn query(
@@ -332,12 +336,7 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
         let is_limit = matches!(task, Task::Limit(_));
         let result = self.stage.execute(task, &mut self.outputs);
         if is_limit {
-            for (group, machine) in self.stage.machines().iter() {
-                let keys = machine
-                    .key_counts()
-                    .map_err(|error| StageError::from_machine_error(group, &error))?;
-                self.node.local.set_keys(group, Some(keys));
-            }
+            self.publish_key_counts()?;
         }
         let counts = self.stage.transfers_mut().take_counts();
         let metrics = &self.node.local.metrics;
@@ -350,6 +349,19 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
 }
 
 impl<E: Engine> ApplyStage<E> {
+    /// Publishes every group's key counts, for the changes that no batch makes: a state that is
+    /// opened or installed, and a new limit. An idle group would otherwise never be counted.
+    fn publish_key_counts(&mut self) -> Result<(), StageError> {
+        for (group, machine) in self.stage.machines().iter() {
+            let keys = machine
+                .key_counts()
+                .map_err(|error| StageError::from_machine_error(group, &error))?;
+            self.published.get_or_default(group).keys = Some(keys);
+            self.node.local.set_keys(group, Some(keys));
+        }
+        Ok(())
+    }
+
     /// Dispatches the stage's outputs to the event loop, the log and the helper threads.
     fn dispatch(&mut self) {
         self.pending_inputs.extend(self.outputs.events.drain(..).map(Input::Event));

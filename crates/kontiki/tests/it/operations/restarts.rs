@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use kontiki_testkit::process::Process;
 use kontiki_types::Slot;
 
-use crate::support::{Client, Cluster, kontiki, temp_dir, until};
+use crate::support::{Client, Cluster, await_probe, kontiki, temp_dir, until};
 
 /// Restarts a node of the cluster. It waits for its ports if the previous process still holds them.
 fn restart(cluster: &Cluster, dir: &Path, index: usize) -> Process {
@@ -85,4 +85,31 @@ fn connections_survive_restart_of_other_node() {
     stop(&cluster, 1, "KILL");
     let _second = restart(&cluster, &dir, 1);
     check_delivery(1, "after a crash");
+}
+
+/// Regression test: a group's keys were counted only after its next entry, unless some expire.
+#[test]
+#[ignore = "slow"]
+fn restarted_follower_counts_the_keys_of_idle_groups() {
+    if kontiki_testkit::skip::lacks_procfs() {
+        return;
+    }
+    let (_root, dir) = temp_dir();
+    let mut cluster = Cluster::with_nodes(3, &dir.join("data"), &dir, 2);
+    cluster.client(0).fill(300, "v");
+    // With two groups, one node leads none, so its restart causes no election and no new entry.
+    let leaders = until("two leaders", || {
+        Some([1, 2].map(|group| cluster.leader(0, group))).filter(|[one, other]| one != other)
+    });
+    let follower = (0..3).find(|node| !leaders.contains(node)).expect("a third node");
+    let counts_all = |cluster: &Cluster| {
+        let info = cluster.client(follower).run(&["INFO", "keyspace"]).ok()??;
+        info.contains("db0:keys=300,").then_some(())
+    };
+    until("all keys", || counts_all(&cluster));
+    // A graceful stop flushes the states, which leaves nothing to replay.
+    cluster.terminate(follower);
+    cluster.restart(follower).expect("a restart");
+    await_probe(&cluster.nodes[follower].http, "/readyz", 200, "ready");
+    assert_eq!(counts_all(&cluster), Some(()));
 }
