@@ -362,8 +362,7 @@ impl Client {
     /// Applies `ops` atomically and in order if every comparison holds. Otherwise changes nothing
     /// and returns `None`.
     ///
-    /// Cross-group transactions are slower, and some of their results report [`Version::ABSENT`]
-    /// instead of the new version. Read the key to get it.
+    /// A transaction whose keys belong to several groups is slower.
     ///
     /// # Errors
     /// See [`Error`].

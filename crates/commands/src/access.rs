@@ -254,6 +254,12 @@ pub trait AccessMut: Access {
         self.put_value(key, value, expires);
     }
 
+    /// Gives a key that was just written a version that its coordinator has assigned. The slot's
+    /// counter must have reached that version. Requires cluster version 7.
+    fn set_version(&mut self, key: &[u8], version: u64) {
+        let _ = (key, version);
+    }
+
     /// Takes the record of `key`, so that a command can modify a collection in place.
     ///
     /// The state may keep no copy of the value. The command must therefore not access the state

@@ -528,6 +528,24 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         *self.watched_keys = watched_keys;
     }
 
+    fn set_version(&mut self, key: &[u8], version: u64) {
+        let position = ScanPosition::of(key);
+        let live = self.row(position, key).filter(|(header, _)| !header.is_expired(self.now));
+        let Some((header, row)) = live else { return };
+        let value = row.value(header.kind);
+        self.write(
+            position,
+            key,
+            header.expires,
+            header.fields,
+            Some(header),
+            |_, row_key, next| {
+                debug_assert!(version < next, "version {version} is ahead of its slot's counter");
+                KeyedRow::of(row_key, Header { version, ..header.header() }, &value)
+            },
+        );
+    }
+
     fn put_patched(&mut self, key: &[u8], value: PatchedString, expires: Option<LogTime>) {
         let value = self.meter().patch(self.rules(), key, value);
         self.put_value(key, value, expires);

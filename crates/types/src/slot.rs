@@ -40,6 +40,18 @@ impl Slot {
         Self(crc16(hash_tag(key)) % SLOTS)
     }
 
+    /// Returns a key of two bytes that hashes to this slot.
+    pub const fn shortest_key(self) -> [u8; 2] {
+        // The CRC of two bytes shifts them through the register, so undo those 16 steps.
+        let (mut register, mut steps) = (self.0, 0);
+        while steps < 16 {
+            register =
+                if register & 1 == 0 { register >> 1 } else { (register ^ 0x1021) >> 1 | 0x8000 };
+            steps += 1;
+        }
+        register.to_be_bytes()
+    }
+
     /// Returns the slot number, from 0 to 16383.
     pub const fn get(self) -> u16 {
         self.0
@@ -157,6 +169,14 @@ mod tests {
         assert_eq!(Slot::of(b"foo").get(), 12182);
         assert_eq!(Slot::of(b"bar").get(), 5061);
         assert_eq!(Slot::of(b"").get(), 0);
+    }
+
+    #[test]
+    fn every_slot_has_a_shortest_key() {
+        for slot in (0..SLOTS).filter_map(Slot::new) {
+            let stored = crate::key_in(crate::SYSTEM_DATABASE, &slot.shortest_key());
+            assert_eq!([Slot::of(&slot.shortest_key()), Slot::of(&stored)], [slot; 2]);
+        }
     }
 
     #[test]

@@ -139,5 +139,7 @@ rules! {
     SEVENTH {
         /// The group that owns the users' and the settings' keys derives the cluster record from them.
         cluster_record,
+        /// A coordinator assigns the versions that a native transaction reports.
+        assigned_versions,
     }
 }

@@ -34,6 +34,7 @@ mod reads;
 mod recency;
 mod restore;
 mod run;
+mod versions;
 mod working_set;
 
 use std::cell::{Cell, RefCell};
@@ -63,6 +64,7 @@ use plan::Batch;
 pub use plan::{Plan, PlannedPart};
 use reads::Source;
 use recency::Accesses;
+use versions::AssignedVersions;
 use working_set::Charges;
 
 /// The reply to a command that needs memory in a full store.
@@ -662,10 +664,14 @@ impl<'a> Speculation<'a> {
             }
             _ => return self.execute_top_level(write),
         };
+        let mut assigned = AssignedVersions::new();
         let replies = commands.iter().map(|command| {
             self.evict_pages(command);
             match command {
                 _ if self.meter().is_aborted() || self.must_retry() => Reply::Nil,
+                Parsed::Read(read) if matches!(write, Write::Transaction { .. }) => {
+                    self.read_in_transaction(read, &mut assigned)
+                }
                 Parsed::Read(read) => read.execute(self),
                 Parsed::Write(write) => self.execute_top_level(write),
             }

@@ -15,6 +15,7 @@ use super::blind_writes::each_read_key;
 use super::expected_keys::ExpectedKeys;
 use super::overlay::{KeyRead, ReadSet};
 use super::pages::{FetchedPages, Readahead};
+use super::versions::deletion_probes;
 use super::working_set::WorkingSet;
 use super::{Base, Groups, Speculation, SpeculationFailure};
 use crate::budget::INLINE_BYTES;
@@ -157,13 +158,14 @@ impl<'a> Source<'a> {
     pub(super) fn prefetch<'w>(&self, writes: impl Iterator<Item = &'w Write>) {
         let Some(groups) = self.remote_groups() else { return };
         let mut remote: BTreeMap<GroupId, BTreeSet<Bytes>> = BTreeMap::new();
+        let mut add = |key: &Bytes| {
+            if let Some(group) = groups.owner(Slot::of(key)).filter(|id| groups.is_remote(*id)) {
+                remote.entry(group).or_default().insert(key.clone());
+            }
+        };
         for write in writes {
-            each_read_key(write, &mut |key| {
-                if let Some(group) = groups.owner(Slot::of(key)).filter(|id| groups.is_remote(*id))
-                {
-                    remote.entry(group).or_default().insert(key.clone());
-                }
-            });
+            each_read_key(write, &mut |key| add(key));
+            deletion_probes(write).for_each(|key| add(&key));
         }
         while !remote.is_empty() && self.cached_bytes.get() <= CACHED_BYTES_MAX {
             let request = |(group, keys): (&GroupId, &BTreeSet<Bytes>)| {

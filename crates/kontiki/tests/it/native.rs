@@ -11,7 +11,7 @@ use kontiki_client::{Compare, Error, Op, OpResult, Options, Reply, Version};
 use kontiki_net::proto::kv_client::KvClient;
 use kontiki_net::proto::{CommandRequest, OpenSessionRequest, Session};
 
-use crate::support::{Cluster, temp_dir};
+use crate::support::{Cluster, temp_dir, until};
 
 /// Keys that belong to three different groups.
 const KEYS: [&str; 3] = ["a", "b", "c"];
@@ -87,6 +87,73 @@ fn transaction_compares_versions_across_groups() {
     client.set("b", "2").expect("a reply");
     assert_eq!(client.transaction(present, [set("a", "3")]), Ok(None));
     assert_eq!(client.get("a").expect("a reply").expect("a value").value, "1");
+}
+
+/// Regression test: across groups, the versions of written keys were reported as 0.
+#[test]
+fn transaction_reports_fencing_tokens_across_groups() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::up(&dir, 3);
+    let (client, mut redis) = (client(&cluster), cluster.client(0));
+    let mut highest = [Version::ABSENT; 3];
+    let mut check = |situation: &str| {
+        let ops =
+            KEYS.into_iter().flat_map(|key| [Op::set(key, "1"), Op::set(key, "2"), Op::get(key)]);
+        let results = client.transaction([], ops).expect("a reply").expect("no comparison");
+        for ((key, results), highest) in KEYS.iter().zip(results.chunks(3)).zip(&mut highest) {
+            let [OpResult::Set(first), OpResult::Set(second), OpResult::Get(Some(read))] = results
+            else {
+                panic!("{results:?}")
+            };
+            assert!(
+                *highest < *first && first < second,
+                "{situation}: {results:?} after {highest}"
+            );
+            assert_eq!(read.version, *second, "{situation}");
+            assert_eq!(client.get(key).expect("a reply").as_ref(), Some(read), "{situation}");
+            *highest = client.put_if_version(key, "3", *second).expect("the reported version");
+            assert!(*highest > *second, "{situation}");
+        }
+    };
+    check("new keys");
+    check("existing keys");
+    redis.text(&["DEL", "a", "b", "c"]);
+    check("deleted keys");
+    for key in KEYS {
+        redis.text(&["PEXPIRE", key, "1"]);
+    }
+    until("the expiry", || (redis.text(&["EXISTS", "a", "b", "c"]) == "0").then_some(()));
+    check("expired keys");
+    // A watch marker keeps an absent key's version below the marker of a later flush, which hides
+    // older versions. The key in another database makes the flush lazy.
+    redis.text(&["DEL", "a", "b", "c"]);
+    redis.text(&["WATCH", "a", "b", "c"]);
+    let neighbours = KEYS.iter().flat_map(|key| (0..2000).map(move |n| format!("{{{key}}}{n}")));
+    let pairs: Vec<String> = neighbours.flat_map(|key| [key, "v".to_owned()]).collect();
+    redis.text(&["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect::<Vec<_>>());
+    for key in KEYS {
+        redis.text(&["MOVE", &format!("{{{key}}}0"), "1"]);
+    }
+    redis.text(&["FLUSHDB"]);
+    check("watched keys after a flush");
+}
+
+#[test]
+fn transaction_reports_versions_of_appended_values() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::up(&dir, 3);
+    let client = client(&cluster);
+    // An append to a large string is stored as a patch.
+    let large = "x".repeat(300_000);
+    client.set("b", &large).expect("a reply");
+    let ops = ["a", "b"].into_iter().flat_map(|key| [Op::append(key, "y"), Op::get(key)]);
+    let results = client.transaction([], ops).expect("a reply").expect("no comparison");
+    for (key, result, value) in
+        [("a", &results[1], "y".to_owned()), ("b", &results[3], large + "y")]
+    {
+        let stored = client.get(key).expect("a reply").expect("a value");
+        assert!(stored.value == value && *result == OpResult::Get(Some(stored)), "{key}");
+    }
 }
 
 #[test]

@@ -41,7 +41,7 @@ use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
 use crate::command::txn::resolved::{AwaitInvalidations, AwaitResolved};
 use crate::command::txn::watch::WatchAbsent;
-use crate::command::txn::writes::Assign;
+use crate::command::txn::writes::{Assign, AssignVersion};
 use crate::command::types::bit_fields::{BitField, BitFieldRo};
 use crate::command::types::bits::{BitCount, BitPos, GetBit, SetBit};
 use crate::command::types::compare::{DelEx, DelIfEq, Digest};
@@ -132,7 +132,7 @@ static CLASSES: [[Class; 256]; 2] = classes! {
         FunctionFlush FunctionKill FunctionList FunctionLoad FunctionRestore FunctionStats
         KeepLibraries LibrariesOf RefusedCall AllUsers ChangeUser DeleteUsers
         AwaitInvalidations AwaitRecord ChangeSettings CopyRecord
-        Assign AwaitResolved AwaitedKeys ImportFence ImportStep Publish RaiseImportEpoch
+        Assign AssignVersion AwaitResolved AwaitedKeys ImportFence ImportStep Publish RaiseImportEpoch
         RecordAccess RenewBarrier SetStagingLease StagePart StaleReadVersions StaleVersions WatchAbsent;
     per_argument:
         HDel.fields HExpire.fields HGetDel.fields HGetEx.fields HMGet.fields HPersist.fields

@@ -2,6 +2,7 @@
 
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::txn::watch::WatchAbsent;
+use crate::command::txn::writes::AssignVersion;
 
 pub(crate) const COMMANDS: &[&Entry] = &[&DISCARD, &EXEC, &MULTI, &UNWATCH, &WATCH];
 
@@ -34,4 +35,5 @@ const WATCH: Entry = Entry::new("watch", -2, Group::Transactions, "2.2.0")
     .keys(&[KeySpec::new("RO", 1, -1, 1)])
     .syntax("key...")
     .also::<WatchAbsent>()
+    .also::<AssignVersion>()
     .doc("O(N) in the number of keys", "Watches keys, so that EXEC aborts if any of them changes.");

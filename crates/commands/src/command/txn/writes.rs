@@ -66,6 +66,18 @@ impl WriteCommand for Assign {
 }
 
 command! {
+    /// Gives a key the version that a native transaction has reported for its last write.
+    write 234: AssignVersion [key] { key: Bytes, version: u64 }
+}
+
+impl WriteCommand for AssignVersion {
+    fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        state.set_version(&self.key, self.version);
+        Ok(Reply::Ok)
+    }
+}
+
+command! {
     /// A group's part of SWAPDB. It names the slots, so that a slot which has migrated in from a
     /// group that has already swapped is not swapped back.
     write 233 long: SwapSlots [] { one: u8, other: u8, slots: SlotRanges }

@@ -26,7 +26,7 @@ use crate::command::txn::record_access::RecordAccess;
 use crate::command::txn::resolved::{AwaitInvalidations, AwaitResolved};
 use crate::command::txn::staged_write::StagedWrite;
 use crate::command::txn::watch::WatchAbsent;
-use crate::command::txn::writes::{Assign, SwapSlots};
+use crate::command::txn::writes::{Assign, AssignVersion, SwapSlots};
 use crate::command::types::strings::Set;
 use crate::command::{ScanPosition, parse};
 use crate::{TransferredValue, TxnId};
@@ -457,6 +457,7 @@ fn coordinator_requests() -> Vec<Parsed> {
         AwaitRecord {}.into(),
         WatchAbsent { keys: vec![key.clone()] }.into(),
         RecordAccess { keys: vec![key.clone()], scripts: vec![key.clone()] }.into(),
+        AssignVersion { key: key.clone(), version: 300 }.into(),
         Assign { key: key.clone(), value: None, events: vec![key] }.into(),
         SwapSlots { one: 0, other: 1, slots: vec![(txn.coordinator_slot, txn.coordinator_slot)] }
             .into(),
