@@ -65,7 +65,7 @@ use step::Continuation;
 
 pub use client::COMPATIBLE_WITH;
 pub use multi::queue_budget::QueueBudget;
-pub use native::native_command;
+pub use native::{KeyspaceRead, NativeCommand, native_command};
 pub use redis::audit::audited_args;
 pub use redis::monitor::quoted;
 pub use reply::encode::reply as encode_reply;

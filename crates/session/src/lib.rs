@@ -25,8 +25,8 @@ pub mod subscriptions;
 pub mod tracking;
 
 pub use connection::{
-    COMPATIBLE_WITH, Connection, ConnectionLimits, QueueBudget, native_command, quoted,
-    reply_bytes, reply_too_large,
+    COMPATIBLE_WITH, Connection, ConnectionLimits, KeyspaceRead, NativeCommand, QueueBudget,
+    native_command, quoted, reply_bytes, reply_too_large,
 };
 pub use host::{
     ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, AclDenial, Call, CrossSlot, Description, KillFilter, Pause,

@@ -190,7 +190,6 @@ fn commands_return_typed_replies_and_errors() {
         (&["HSET", "a", "field", "value"][..], "WRONGTYPE"),
         (&["HGET", "h"], "wrong number of arguments"),
         (&["NONE"], "unknown command"),
-        (&["DBSIZE"], "sharded store"),
         (&["EVAL", "return 1", "0"], "Redis client"),
         (&["SUBSCRIBE", "news"], "Redis client"),
         (&[], "no name"),
@@ -201,6 +200,59 @@ fn commands_return_typed_replies_and_errors() {
             }
             other => panic!("{args:?}: {other:?}"),
         }
+    }
+}
+
+/// Regression test: a sharded store refused all of these.
+#[test]
+fn keyspace_commands_cover_all_groups() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::up(&dir, 3);
+    let client = client(&cluster);
+    let run = |args: &[&str]| client.command(args).expect("a reply");
+    let texts = |reply: &Reply| -> Vec<String> {
+        let Reply::List(items) = reply else { panic!("{reply:?}") };
+        items
+            .iter()
+            .map(|item| String::from_utf8_lossy(item.text().expect("text")).into())
+            .collect()
+    };
+    cluster.client(0).fill(200, "v");
+    let all: BTreeSet<String> = (0..200).map(|number| format!("key:{number}")).collect();
+    let (mut scanned, mut cursor) = (Vec::new(), "0".to_owned());
+    for step in 0.. {
+        assert!(step < 1000, "the scan does not end");
+        let Reply::List(parts) = run(&["SCAN", &cursor, "COUNT", "7"]) else { panic!("no list") };
+        cursor = String::from_utf8_lossy(parts[0].text().expect("a cursor")).into();
+        scanned.extend(texts(&parts[1]));
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert_eq!((scanned.len(), BTreeSet::from_iter(scanned)), (200, all.clone()));
+    assert_eq!(BTreeSet::from_iter(texts(&run(&["KEYS", "*"]))), all);
+    assert_eq!(run(&["DBSIZE"]), Reply::Integer(200));
+    assert!(all.contains(&texts(&Reply::List(vec![run(&["RANDOMKEY"])]))[0]));
+
+    // The patterns name keys of other groups.
+    run(&["RPUSH", "list", "a", "b", "c"]);
+    run(&["MSET", "a", "3", "b", "1", "c", "2"]);
+    assert_eq!(texts(&run(&["SORT_RO", "list", "BY", "*"])), ["b", "c", "a"]);
+    assert_eq!(run(&["SORT", "list", "BY", "*", "STORE", "sorted"]), Reply::Integer(3));
+    assert_eq!(texts(&run(&["LRANGE", "sorted", "0", "-1"])), ["b", "c", "a"]);
+
+    let ok = Reply::Text("OK".into());
+    for (command, size) in [
+        (&["SWAPDB", "0", "1"][..], 0),
+        (&["FLUSHDB"], 0),
+        (&["SWAPDB", "0", "1"], 205),
+        (&["FLUSHALL"], 0),
+    ] {
+        assert_eq!(
+            (run(command), run(&["DBSIZE"])),
+            (ok.clone(), Reply::Integer(size)),
+            "{command:?}"
+        );
     }
 }
 

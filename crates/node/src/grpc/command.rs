@@ -1,20 +1,23 @@
 //! Redis commands over the native API.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use kontiki_commands::command::{MAX_VALUE_BYTES, Parsed, scripts};
+use kontiki_commands::command::{MAX_VALUE_BYTES, Parsed, Read, scripts};
 use kontiki_commands::table;
+use kontiki_driver::answer_to_reply;
 use kontiki_net::proto::{
     CommandReplies, CommandReply, CommandRequest, CommandResponse, command_reply,
 };
 use kontiki_net::{Failure, FailureCode};
+use kontiki_routing::{Request, Response};
 use kontiki_session::connection::audited_args;
-use kontiki_session::{native_command, reply_bytes};
+use kontiki_session::{KeyspaceRead, NativeCommand, native_command, reply_bytes};
 use kontiki_values::{Reply, hash64};
 use tonic::Status;
 
 use crate::audit::Actor;
-use crate::grpc::service::{KvService, error_reply_status, invalid, unexpected};
+use crate::grpc::service::{KvService, error_reply_status, invalid, shutting_down, unexpected};
 
 impl KvService {
     /// Executes a command.
@@ -33,21 +36,27 @@ impl KvService {
         {
             self.0.local.audit.record(Actor::Grpc(caller), &args);
         }
-        let is_read = matches!(command, Parsed::Read(_));
+        let is_read = matches!(
+            command,
+            NativeCommand::Direct(Parsed::Read(_)) | NativeCommand::KeyspaceRead(_)
+        );
+        // A write's reply may be the only copy of popped elements, so only its budget bounds it.
+        let bytes_max = self.0.local.settings.output_bytes_max.max(MAX_VALUE_BYTES);
         let reply = match command {
-            Parsed::Write(write) => self.write(session, write).await?,
-            Parsed::Read(read) if self.route_read(&read).is_ok() => self.read(read).await?,
+            NativeCommand::Direct(Parsed::Write(write)) => self.write(session, write).await?,
+            NativeCommand::Direct(Parsed::Read(read)) if self.route_read(&read).is_ok() => {
+                self.read(read).await?
+            }
             // The read spans groups, so run it as a transaction that locks its keys.
-            read => match self.write(session, scripts::exec(Vec::new(), vec![read])).await? {
-                Reply::Array(mut replies) => replies.pop().ok_or_else(unexpected)?,
-                _ => return Err(unexpected()),
-            },
+            NativeCommand::Direct(read) => {
+                only_reply(self.write(session, scripts::exec(Vec::new(), vec![read])).await?)?
+            }
+            NativeCommand::KeyspaceRead(read) => self.read_keyspace(read, bytes_max).await?,
+            NativeCommand::KeyspaceWrite(write) => only_reply(self.write(session, write).await?)?,
         };
         if let Reply::Error(line) = &reply {
             return Err(invalid(&String::from_utf8_lossy(line)));
         }
-        // A write's reply may be the only copy of popped elements, so only its budget bounds it.
-        let bytes_max = self.0.local.settings.output_bytes_max.max(MAX_VALUE_BYTES);
         let bytes = reply_bytes(&reply);
         if is_read && bytes > bytes_max {
             let message = format!(
@@ -60,6 +69,38 @@ impl KvService {
             reply: Some(reply_to_proto(reply)),
             log_time_ms: self.0.local.log_time().0,
         })
+    }
+
+    /// Executes a read that may involve any group.
+    async fn read_keyspace(&self, read: Read, reply_bytes_max: usize) -> Result<Reply, Status> {
+        let (local, host) = (&self.0.local, &*self.0);
+        let client = local.client_id(local.next_connection_id());
+        let mut operation =
+            KeyspaceRead::new(client, local.settings.entry_bytes_max(), reply_bytes_max);
+        let (mut requests, mut in_flight) = (Vec::new(), VecDeque::new());
+        let mut reply = operation.start(read, host, &mut requests);
+        loop {
+            for Request { ticket, to, body } in requests.drain(..) {
+                in_flight.push_back((ticket, self.submit(to, body)));
+            }
+            if let Some(reply) = reply {
+                // A failure arrives as an error line, but the client must know that it may retry.
+                let answer = Response::Reply(reply).with_logged_failure();
+                return Ok(answer_to_reply(answer, local.log_time())?);
+            }
+            let (ticket, answer) = in_flight.pop_front().ok_or_else(unexpected)?;
+            let answer = answer.await.map_err(|_| shutting_down())?;
+            reply = operation.on_answer(ticket, answer, host, &mut requests);
+        }
+    }
+}
+
+/// Unwraps the reply of a transaction of one command. Any other reply is that of an aborted
+/// transaction, or of an attempt from before the store was sharded.
+fn only_reply(reply: Reply) -> Result<Reply, Status> {
+    match reply {
+        Reply::Array(mut replies) => replies.pop().ok_or_else(unexpected),
+        reply => Ok(reply),
     }
 }
 

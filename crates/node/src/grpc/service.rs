@@ -43,19 +43,21 @@ type RpcResult<T> = Result<Response<T>, Status>;
 impl KvService {
     pub(crate) async fn ask(&self, to: Target, body: RequestBody) -> Result<Reply, Status> {
         let log_time = self.0.local.log_time();
-        Ok(answer_to_reply(self.submit(to, body).await?.with_logged_failure(), log_time)?)
+        let answer = self.submit(to, body).await.map_err(|_| shutting_down())?;
+        Ok(answer_to_reply(answer.with_logged_failure(), log_time)?)
     }
 
-    async fn submit(
+    /// Sends a request to the core, and returns the receiver of its answer.
+    pub(crate) fn submit(
         &self,
         to: Target,
         body: RequestBody,
-    ) -> Result<kontiki_routing::Response, Status> {
+    ) -> oneshot::Receiver<kontiki_routing::Response> {
         let (sender, receiver) = oneshot::channel();
         let ticket = self.0.local.registry.register_call(sender);
         let caller = Caller { connection: 0, ticket };
         self.0.local.events.send(Input::Ask { to, caller, body });
-        receiver.await.map_err(|_| shutting_down())
+        receiver
     }
 
     pub(crate) async fn read(&self, read: Read) -> Result<Reply, Status> {
