@@ -142,7 +142,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         let skipped = batch.iter().take_while(|(id, _)| id.index <= before.applied).count();
         let new = &batch[skipped..];
         // A no-op or a configuration ends the batch. All its events thus have one proposer and one
-        // configuration, which decide who delivers them to subscribers.
+        // configuration, which decide who delivers them at cluster version 6.
         let end = new.iter().position(|(_, command)| command.is_none());
         let new = end.map_or(new, |last| &new[..=last]);
         if new.len() > 1 && waits_for_disk {

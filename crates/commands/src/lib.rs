@@ -24,7 +24,7 @@ pub use effects::{Run, ScriptEffects};
 pub use key_row::KeyRow;
 pub use key_rules::{KEY_BYTES_MAX, STORED_KEY_BYTES_MAX, check_client_key, check_existing_key};
 pub use key_usage::Used;
-pub use notifications::{EventClass, EventFlags, KeyEvent};
+pub use notifications::{EventClass, EventFlags, EventOrigin, KeyEvent};
 pub use proposal::consistency_check::{Check, Checked};
 pub use proposal::{Body, Proposal};
 pub use sha1::sha1_hex;

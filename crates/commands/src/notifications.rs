@@ -7,7 +7,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use kontiki_types::{LogTime, SYSTEM_DATABASE, split_key};
+use kontiki_types::{ClusterVersion, Index, LogTime, SYSTEM_DATABASE, split_key};
 
 /// A notification class. The discriminant is its letter in the setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +110,17 @@ impl fmt::Display for EventFlags {
     }
 }
 
+/// The entry that has caused an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EventOrigin {
+    /// Its index.
+    pub index: Index,
+    /// The group's cluster version at that index.
+    pub version: ClusterVersion,
+    /// Whether its log time precedes [`Events::since`].
+    pub is_old: bool,
+}
+
 /// A keyspace notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyEvent {
@@ -119,6 +130,8 @@ pub struct KeyEvent {
     pub database: u8,
     /// The key.
     pub key: Bytes,
+    /// The entry that has caused it.
+    pub origin: EventOrigin,
 }
 
 /// The notifications that a state machine has generated and its node has not yet collected.
@@ -126,20 +139,21 @@ pub struct KeyEvent {
 pub struct Events {
     /// The enabled notification classes.
     pub flags: EventFlags,
-    /// The log time before which entries generate no notifications.
+    /// The log time before which entries predate the node's clients.
     pub since: LogTime,
     /// The queued notifications, oldest first.
     pub queue: Vec<KeyEvent>,
 }
 
 impl Events {
-    /// Queues a notification, unless its class is disabled, it predates `since`, or the key is a
-    /// system key.
-    pub fn emit(&mut self, now: LogTime, class: EventClass, name: &'static str, key: &[u8]) {
-        if self.flags.wants(class) && now >= self.since {
+    /// Queues a notification, unless its class is disabled or the key is a system key.
+    #[inline]
+    pub fn emit(&mut self, origin: EventOrigin, class: EventClass, name: &'static str, key: &[u8]) {
+        if self.flags.wants(class) {
             let (database, key) = split_key(key);
             if database != SYSTEM_DATABASE {
-                self.queue.push(KeyEvent { name, database, key: Bytes::copy_from_slice(key) });
+                let key = Bytes::copy_from_slice(key);
+                self.queue.push(KeyEvent { name, database, key, origin });
             }
         }
     }

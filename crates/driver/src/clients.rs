@@ -15,7 +15,7 @@ use kontiki_commands::command::users::Users;
 use kontiki_commands::{EventFlags, TxnId};
 use kontiki_kv::{Applied, ChangedKeys};
 use kontiki_replica::FeedOutput;
-use kontiki_routing::{Message, RoutingTable, Unserved};
+use kontiki_routing::{Message, MessageBytes, RoutingTable, Unserved};
 use kontiki_session::cluster_view::ClusterView;
 use kontiki_session::{Invalidations, Push, Subscriptions, Tracking};
 use kontiki_storage::engine::Engine;
@@ -27,8 +27,8 @@ use tracing::info;
 use crate::input::Input;
 use crate::users::UserCache;
 
-/// The allowance for clock skew: entries up to this much older than the process, by log time, still
-/// generate notifications.
+/// The allowance for clock skew: entries up to this much older than the process, by log time, are
+/// not taken for a replay at cluster version 6.
 const EVENTS_MARGIN_MILLIS: u64 = 2000;
 
 /// An action on connections, which the host executes at once and in order.
@@ -65,8 +65,7 @@ pub struct ClientTables {
     has_change_subscribers: AtomicBool,
     /// The enabled keyspace notifications, as [`EventFlags::bits`].
     events: AtomicU16,
-    /// The log time before which entries generate no notifications, because they predate this
-    /// process's clients.
+    /// The log time before which entries predate this process's clients.
     events_since: AtomicU64,
 }
 
@@ -159,7 +158,11 @@ impl ClientTables {
         }
         let receivers = self.deliver(&message, act);
         let mut skipped = Vec::new();
-        self.update_view(|view| skipped = view.peers_to_skip(&message, now), act);
+        let send = |view: &mut ClusterView| {
+            view.charge_message(&message);
+            skipped = view.peers_to_skip(&message, now);
+        };
+        self.update_view(send, act);
         act(ClientAction::Broadcast(message, skipped));
         receivers
     }
@@ -308,9 +311,16 @@ impl ClientTables {
         }
     }
 
-    /// Handles entries that a replica will never apply, and so neither invalidates nor notifies.
-    pub(crate) fn on_entries_skipped(&self, act: Actions<'_>) {
-        self.invalidate_all(act);
+    /// Wakes the publishers that have waited for the peers to receive these bytes.
+    pub(crate) fn release_messages(&self, released: MessageBytes, act: Actions<'_>) {
+        let woken = self.view().release_messages(released);
+        if !woken.is_empty() {
+            act(ClientAction::Wake(woken));
+        }
+    }
+
+    /// Disconnects the subscribers of keyspace notifications, because they may have missed some.
+    pub(crate) fn close_notification_subscribers(&self, act: Actions<'_>) {
         if self.events() != EventFlags::NONE {
             let subscribers = self.subscriptions().notification_subscribers().collect();
             close(subscribers, act);
@@ -323,7 +333,7 @@ impl ClientTables {
         close(subscribers, act);
     }
 
-    fn invalidate_all(&self, act: Actions<'_>) {
+    pub(crate) fn invalidate_all(&self, act: Actions<'_>) {
         self.update_tracking(Tracking::invalidate_all, act);
     }
 }

@@ -110,6 +110,8 @@ pub struct Driver {
     poll_view_at: Instant,
     /// The packets for the next step of the cluster view, each with its sender.
     view_packets: Vec<(NodeId, Bytes)>,
+    /// Whether a subscription waits for the event feeds, so that every iteration steps the view.
+    awaits_feeds: bool,
     has_membership: bool,
     budget: SpaceBudget,
     /// Whether the apply stage may have snapshots.
@@ -190,6 +192,7 @@ impl Driver {
             housekeeping_at: now,
             poll_view_at: now,
             view_packets: Vec::new(),
+            awaits_feeds: false,
             has_membership: false,
             budget: replicas.budget,
             has_snapshots: true,

@@ -38,10 +38,10 @@ use crate::{MachineError, SlotOwnership, SlotState};
 use kontiki_commands::budget::SLOT_TABLE_STEPS;
 use kontiki_commands::command::import::IMPORT_TIME;
 use kontiki_commands::command::record::ClusterRecord;
-use kontiki_commands::command::txn::publish::{Publication, Publish};
+use kontiki_commands::command::txn::publish::Publish;
 use kontiki_commands::command::txn::watch::ABSENT_VERSION;
 use kontiki_commands::key_usage::AccessTable;
-use kontiki_commands::notifications::Events;
+use kontiki_commands::notifications::{EventOrigin, Events};
 use kontiki_commands::{Access, AccessMut, EventClass, Lookup, Meter, Record, Used};
 use kontiki_values::checksum::hash64;
 use kontiki_values::collection::field_expiry::FieldExpiry;
@@ -191,6 +191,12 @@ impl<S: Store> Batch<'_, S> {
             next_due: self.sweep.earliest(),
             database: self.database.get().unwrap_or(0),
         }
+    }
+
+    #[inline]
+    fn event_origin(&self) -> EventOrigin {
+        let is_old = self.tables.log_time < self.events.since;
+        EventOrigin { index: self.index, version: self.rules.version(), is_old }
     }
 
     /// Sets a key. Its row gets `stored_version` if given, and otherwise the slot's next version.
@@ -623,13 +629,12 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     }
 
     fn notify(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
-        self.events.emit(self.tables.log_time, class, name, key);
+        self.events.emit(self.event_origin(), class, name, key);
     }
 
     fn emit_message(&mut self, is_for_shard: bool, channel: &Bytes, payload: &Bytes) {
         let message = Publish { is_for_shard, channel: channel.clone(), payload: payload.clone() };
-        let is_old = self.tables.log_time < self.events.since;
-        self.events.queue.push(Publication { index: self.index, is_old, message }.into_event());
+        self.events.queue.push(message.into_event(self.event_origin()));
     }
 
     fn notification_count(&self) -> usize {

@@ -489,8 +489,8 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    /// Enables the keyspace notifications selected by `flags`, for entries from log time `since`
-    /// on. Replicas need not agree on this setting.
+    /// Enables the keyspace notifications selected by `flags`, and marks the events of entries before
+    /// log time `since` as old. Replicas need not agree on this setting.
     pub fn set_events(&mut self, flags: EventFlags, since: LogTime) {
         (self.outbox.events.flags, self.outbox.events.since) = (flags, since);
     }

@@ -10,7 +10,9 @@ use kontiki_commands::command::record::ClusterRecord;
 use kontiki_commands::command::txn::legacy_v2::Unresolved;
 use kontiki_commands::table::CommandId;
 use kontiki_raft::{ElectionEvent, Entries, Role, SnapshotMeta, WriteBatch};
-use kontiki_routing::{Caller, ChangeFailure, Message, NodeInfo, PendingRead, Response};
+use kontiki_routing::{
+    Caller, ChangeFailure, Message, MessageBytes, NodeInfo, PendingRead, Response,
+};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogTime, Member, NodeId, Term};
 
 use crate::change_feed::FeedOutput;
@@ -276,13 +278,15 @@ pub enum Effect {
     Info(NodeInfo),
     /// Scripts have taken effect. Emit their diagnostics.
     Traced(Box<ScriptTrace>),
-    /// Deliver this message, a keyspace notification or one published on another node, to the local
-    /// subscribers.
+    /// Deliver a logged message, a keyspace notification or a peer's message to the local subscribers.
     Publish(Message),
     /// Messages may have been lost. Disconnect the local subscribers to signal that.
     MessagesLost,
-    /// A snapshot or the replica's removal has skipped entries, whose keyspace notifications and
-    /// invalidations were never sent.
+    /// Keyspace notifications may have been lost. Disconnect their subscribers.
+    NotificationsLost,
+    /// This many bytes of all messages that local clients have published are no longer in flight.
+    MessagesReleased(MessageBytes),
+    /// A snapshot has skipped entries, whose invalidations were never sent.
     EntriesSkipped,
     /// The node has a newer cluster record. Its users apply before the answers that follow.
     Record(Arc<ClusterRecord>),

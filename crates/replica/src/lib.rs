@@ -23,6 +23,7 @@ mod control;
 mod core;
 pub mod discovery;
 mod effect;
+mod event_feed;
 mod group;
 pub mod health;
 mod maxmemory;
@@ -37,6 +38,7 @@ mod record;
 mod replicas;
 mod routed_request;
 mod routing;
+mod send_window;
 mod silence;
 mod txn;
 

@@ -1,6 +1,5 @@
-//! Cross-node pub/sub and keyspace notifications.
+//! The broadcast of plain pub/sub messages, which bypass the log.
 //!
-//! # Pub/sub
 //! Delivery is at most once, and in order per sending node.
 //!
 //! A node assigns per-peer sequence numbers to its messages, and includes the current count in its
@@ -10,19 +9,18 @@
 //! Sequence numbers start over after a restart. The sender then reports the final count of its
 //! previous boot, if known. A receiver that got all those messages has no gap.
 //!
-//! # Keyspace notifications
-//! `notify-keyspace-events` is cluster-wide: it is gossiped, and the last writer wins. Each node gets an
-//! entry's events from one source, which the log determines. The members of the configuration at that
-//! entry notify their own clients when they apply it. All other nodes receive pub/sub messages from
-//! the entry's proposer. Neither a leader change nor a new replica thus loses or duplicates any.
+//! A [window](crate::send_window) per peer slows publishers down before a queue can overflow.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_routing::Message;
-use kontiki_types::{Instant, NodeId};
+use kontiki_routing::{Message, MessageBytes};
+use kontiki_types::{ClusterVersion, Instant, NodeId};
 
-use crate::peer::{BootId, Frames, Subject};
+use crate::context::CoreContext;
+use crate::effect::Effect;
+use crate::peer::{BootId, EventMessage, Frames, Subject};
+use crate::send_window::SendWindow;
 
 /// Maximum bytes buffered for a peer whose first gossip has not arrived. On overflow the peer will
 /// detect a gap.
@@ -31,12 +29,20 @@ const BACKLOG_BYTES_MAX: usize = 1 << 20;
 /// Maximum age of that buffer: many gossip intervals.
 const BACKLOG_AGE_MAX: Duration = Duration::from_secs(5);
 
+/// The least change of the released bytes that is reported to the publishers.
+const RELEASE_BYTES_MIN: u64 = 64 << 10;
+
 /// Pub/sub state shared with the peers.
 #[derive(Debug)]
 pub(crate) struct PubSub {
     /// This node's boot id.
     boot_id: BootId,
     channels: BTreeMap<NodeId, PeerChannel>,
+    /// The bytes that local clients have published, and those last reported as no longer in flight.
+    published: MessageBytes,
+    released: MessageBytes,
+    /// Whether a window has changed, or has a timer.
+    pub(crate) needs_poll: bool,
 }
 
 #[derive(Debug, Default)]
@@ -54,6 +60,7 @@ struct PeerChannel {
     sent_before_restart: Option<u64>,
     /// The latest messages counted in `sent`, buffered until `is_open`.
     backlog: Backlog,
+    window: SendWindow,
 }
 
 #[derive(Debug, Default)]
@@ -80,7 +87,57 @@ impl Backlog {
 
 impl PubSub {
     pub(crate) fn new(boot_id: BootId) -> Self {
-        Self { boot_id, channels: BTreeMap::new() }
+        let (channels, published, released) = Default::default();
+        Self { boot_id, channels, published, released, needs_poll: false }
+    }
+
+    /// Sends a local client's message, or a control message, to all peers but the `skipped` ones.
+    pub(crate) fn publish(
+        &mut self,
+        message: &Message,
+        skipped: &[NodeId],
+        context: &mut CoreContext,
+    ) {
+        if !message.is_control() {
+            self.published += MessageBytes::of(message);
+        }
+        self.needs_poll = true;
+        for peer in context.nodes.peer_ids().filter(|peer| !skipped.contains(peer)) {
+            self.send(peer, message, context.now, &mut context.frames);
+        }
+    }
+
+    /// Sends the probes that are due, and releases the bytes that all peers have received.
+    pub(crate) fn poll_windows(&mut self, context: &mut CoreContext) {
+        let mut in_flight = MessageBytes::default();
+        self.needs_poll = false;
+        for (&peer, PeerChannel { window, .. }) in &mut self.channels {
+            let info = context.nodes.peer(peer);
+            if info.is_none_or(|info| info.cluster_version < ClusterVersion::SEVENTH) {
+                window.on_echo(window.sent);
+            } else if window.poll(context.now, context.nodes.silence(peer, context.now)) {
+                let probe = EventMessage::Probe { boot_id: self.boot_id, sent: window.sent };
+                context.frames.in_order(peer).events(&probe);
+            }
+            in_flight = in_flight.max_each(window.in_flight());
+            self.needs_poll |= window.awaits_echo();
+        }
+        // It decreases when a stalled peer is back.
+        let released = self.published - in_flight;
+        if (released - self.released).total() + (self.released - released).total()
+            >= RELEASE_BYTES_MIN
+        {
+            self.released = released;
+            context.effects.push(Effect::MessagesReleased(released));
+        }
+    }
+
+    /// Handles a peer's echo of a probe.
+    pub(crate) fn on_echo(&mut self, from: NodeId, boot_id: BootId, sent: MessageBytes) {
+        if let Some(channel) = self.channels.get_mut(&from).filter(|_| boot_id == self.boot_id) {
+            channel.window.on_echo(sent);
+            self.needs_poll = true;
+        }
     }
 
     /// Sends a message to a peer, or buffers it until the channel is open.
@@ -94,6 +151,7 @@ impl PubSub {
         let channel = self.channels.entry(to).or_default();
         channel.sent += 1;
         if channel.is_open {
+            channel.window.sent += MessageBytes::of(message);
             let subject = (Subject::Message, message.channel.len() + message.payload.len());
             frames.send_in_order(to, subject, now, |frame| {
                 frame.published(self.boot_id, channel.sent, message);

@@ -15,7 +15,7 @@ mod table;
 pub use change::{ChangeFailure, ChangeKind};
 pub use coordination::Coordination;
 pub use failure::Failure;
-pub use message::{Message, Topic};
+pub use message::{Message, MessageBytes, Topic};
 pub use node_info::{NodeInfo, Readiness};
 pub use request::{
     CONTROLLER, Caller, FIRST_GROUP, PendingRead, RETENTION_MILLIS, Request, RequestBody, Response,

@@ -9,6 +9,7 @@
 //!   peers have each other's earlier counts.
 //!   A node responds to a pause only once the commands that it has accepted are answered.
 //! - **Messages skip nodes without subscribers**, under a lease on their subscriptions.
+//! - **Publishers wait** while too many bytes are on their way to the peers.
 //! - **Invalidations are relayed** to `REDIRECT` targets on other nodes.
 //!
 //! Nothing is retransmitted. After a loss, the stream starts over, and the `REDIRECT` targets that
@@ -17,6 +18,7 @@
 mod command;
 mod counts;
 mod lease;
+mod publish_window;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -26,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_routing::{Message, Topic};
+use kontiki_routing::{Message, MessageBytes, Topic};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Instant, NodeId};
 use kontiki_values::codec::decode_exact;
@@ -37,6 +39,7 @@ use crate::tracking::Invalidations;
 pub(crate) use command::{ClientCommand, CommandOutcome};
 use counts::{NameCount, SubscriberCounts};
 use lease::{GrantedLease, HeldLease};
+use publish_window::PublishWindow;
 use stream::{StreamReceiver, StreamSender};
 use wire::{Packet, StreamItem};
 
@@ -78,6 +81,9 @@ pub struct ClusterView {
     subscribing: BTreeSet<u64>,
     /// The earliest time of the next grant.
     quiet_until: Instant,
+    /// See [`ClusterView::set_feeds_ready`].
+    are_feeds_ready: bool,
+    window: PublishWindow,
     needs_poll: bool,
     output: ViewOutput,
 }
@@ -99,6 +105,8 @@ pub struct ViewOutput {
     /// Whether a connection is about to start tracking. The driver must subscribe to the changes of
     /// remote groups before it sends the packets, whose call then waits for the feeds to start.
     pub needs_change_feeds: bool,
+    /// Whether a subscription is being confirmed although the event feeds are not ready.
+    pub confirms_early: bool,
 }
 
 #[derive(Debug)]
@@ -130,6 +138,8 @@ struct PeerCall {
     deadline: Option<Instant>,
     /// Whether the call waits for a pause to be in effect on this node.
     is_pausing: bool,
+    /// Whether the call holds the confirmation of a subscription, which waits for the event feeds.
+    awaits_feeds: bool,
     has_ended: bool,
 }
 
@@ -162,6 +172,8 @@ impl ClusterView {
             time: Instant(0),
             subscribing: BTreeSet::new(),
             quiet_until: Instant(0),
+            are_feeds_ready: false,
+            window: PublishWindow::default(),
             needs_poll: false,
             output: ViewOutput::default(),
         }
@@ -193,6 +205,21 @@ impl ClusterView {
                 pausing: Vec::new(),
             });
         }
+    }
+
+    /// Sets whether the node delivers the logged messages and keyspace notifications of all groups.
+    /// Until it does, a subscription is confirmed only after a timeout.
+    pub fn set_feeds_ready(&mut self, are_ready: bool) {
+        self.are_feeds_ready = are_ready;
+    }
+
+    /// Sets the total of the published bytes that are no longer in flight. Returns the connections to
+    /// wake.
+    pub fn release_messages(&mut self, released: MessageBytes) -> Vec<u64> {
+        let mut woken = Vec::new();
+        self.window.set_released(released);
+        self.window.wake(&mut woken);
+        woken
     }
 
     /// Handles the transport's report that the connection to a peer is established, or broken.
@@ -299,6 +326,7 @@ impl ClusterView {
         }
         self.advance_leases();
         self.advance_calls();
+        self.window.wake(&mut self.output.woken);
         for (&node, peer) in &mut self.peers {
             while let Some(packet) = peer.sender.next_packet(self.time) {
                 self.output.packets.push((node, packet.encode(self.boot_nonce)));
@@ -322,6 +350,11 @@ impl ClusterView {
         }
     }
 
+    /// Returns whether the confirmation of a subscription waits for the event feeds.
+    pub fn awaits_feeds(&self) -> bool {
+        self.calls.values().any(|call| call.awaits_feeds && !call.has_ended)
+    }
+
     /// Returns whether a connection has left work for [`ClusterView::poll`].
     pub fn needs_poll(&self) -> bool {
         self.needs_poll
@@ -330,6 +363,11 @@ impl ClusterView {
     /// Returns the number of subscriptions on reachable peers that match a message.
     pub fn receivers(&self, message: &Message) -> usize {
         self.reachable_counts().map(|counts| counts.receivers(message)).sum()
+    }
+
+    /// Counts a message as in flight, until [`ClusterView::release_messages`] covers it.
+    pub fn charge_message(&mut self, message: &Message) {
+        self.window.charge(message);
     }
 
     /// Returns the peers that are certain to have no subscriber for a message.
@@ -365,6 +403,7 @@ impl ClusterView {
         {
             self.calls.remove(&id);
         }
+        self.window.remove(connection);
         self.needs_poll |= table.has_journal_entries();
         for peer in self.peers.values_mut() {
             if peer.local_targets.remove(&connection) {
@@ -413,7 +452,10 @@ impl ClusterView {
                     }
             });
             call.awaited.retain(|node| self.peers.get(node).is_some_and(PeerView::is_reachable));
-            call.has_ended = call.awaited.is_empty() && !call.is_pausing || deadline <= self.time;
+            let lacks_feeds = call.awaits_feeds && !self.are_feeds_ready;
+            let is_complete = call.awaited.is_empty() && !call.is_pausing && !lacks_feeds;
+            call.has_ended = is_complete || deadline <= self.time;
+            self.output.confirms_early |= call.has_ended && lacks_feeds;
             if call.has_ended && id.0 != INTERNAL {
                 self.output.woken.push(id.0);
             }
@@ -441,6 +483,25 @@ impl ClusterView {
         Some(self.add_call(connection, commands, false))
     }
 
+    /// Starts the barrier behind a connection's subscription changes, unless none is needed.
+    pub(crate) fn start_subscription_barrier(
+        &mut self,
+        connection: u64,
+        has_subscribers: bool,
+    ) -> Option<CallId> {
+        if self.are_feeds_ready || !has_subscribers {
+            return self.start_call(connection, Vec::new());
+        }
+        let id = self.add_call(connection, Vec::new(), false);
+        self.calls.entry(id).and_modify(|call| call.awaits_feeds = true);
+        Some(id)
+    }
+
+    /// Returns whether a connection may publish these bytes now. If not, it is woken in its turn.
+    pub(crate) fn admit_messages(&mut self, connection: u64, bytes: MessageBytes) -> bool {
+        self.window.admit(connection, bytes)
+    }
+
     /// Starts a call that also waits until the pause that this node has just begun is in effect.
     pub(crate) fn start_pause(&mut self, connection: u64, commands: Vec<ClientCommand>) -> CallId {
         self.add_call(connection, commands, true)
@@ -456,8 +517,15 @@ impl ClusterView {
         let id = (connection, self.last_call);
         let outcomes = vec![CommandOutcome::default(); commands.len()];
         let awaited = BTreeSet::new();
-        let call =
-            PeerCall { commands, outcomes, awaited, deadline: None, is_pausing, has_ended: false };
+        let call = PeerCall {
+            commands,
+            outcomes,
+            awaited,
+            deadline: None,
+            is_pausing,
+            awaits_feeds: false,
+            has_ended: false,
+        };
         self.calls.insert(id, call);
         self.needs_poll = true;
         id

@@ -121,6 +121,11 @@ impl Subscriptions {
         }
     }
 
+    /// Returns whether any connection has a subscription.
+    pub fn has_subscribers(&self) -> bool {
+        !self.connections.is_empty()
+    }
+
     /// Returns the connections with at least one subscription.
     pub fn subscribers(&self) -> impl Iterator<Item = u64> {
         self.connections.keys().copied()

@@ -117,9 +117,11 @@ impl Driver {
                 self.clients.close_subscribers(act);
                 notices.push(Notice::MessagesLost);
             }
+            Effect::NotificationsLost => self.clients.close_notification_subscribers(act),
+            Effect::MessagesReleased(bytes) => self.clients.release_messages(bytes, act),
             Effect::Feed(output) => self.clients.on_feed_output(output, act),
             Effect::ViewPacket { from, packet } => self.view_packets.push((from, packet)),
-            Effect::EntriesSkipped => self.clients.on_entries_skipped(act),
+            Effect::EntriesSkipped => self.clients.invalidate_all(act),
             Effect::Traced(trace) => notices.push(Notice::ScriptTrace(trace)),
 
             // The cluster record.
@@ -180,11 +182,11 @@ impl Driver {
     }
 
     /// Steps the cluster view if it has packets or is due, and dispatches its output. Returns whether
-    /// it has given the core messages to send.
+    /// it may have given the core messages to send.
     pub(super) fn poll_view(&mut self, host: &dyn Host) -> bool {
         let Context { core, now, output, .. } = &mut self.context;
         let packets = std::mem::take(&mut self.view_packets);
-        if packets.is_empty() && *now < self.poll_view_at {
+        if packets.is_empty() && *now < self.poll_view_at && !self.awaits_feeds {
             return false;
         }
         self.poll_view_at = *now + ITERATION_INTERVAL_MAX / 2;
@@ -194,9 +196,16 @@ impl Driver {
             view.receive(*from, packet, host.registry(), *now);
         }
         view.finish_pauses(host.registry());
+        // With the view locked, no subscription is confirmed between the check and the result.
+        let has_subscribers = self.clients.subscriptions().has_subscribers();
+        view.set_feeds_ready(core.set_has_subscribers(has_subscribers));
         let mut polled = view.poll(&mut self.clients.subscriptions(), *now);
         let name_bytes = view.peer_name_bytes();
+        self.awaits_feeds = view.awaits_feeds();
         drop(view);
+        if polled.confirms_early {
+            core.subscription_confirmed_early();
+        }
 
         if std::mem::replace(&mut self.peer_name_bytes, name_bytes) != name_bytes {
             output.notices.push(Notice::PeerNameBytes(name_bytes));
@@ -220,6 +229,6 @@ impl Driver {
         if !polled.woken.is_empty() {
             output.clients.push(ClientAction::Wake(polled.woken));
         }
-        polled.needs_change_feeds || !polled.packets.is_empty()
+        has_subscribers || polled.needs_change_feeds || !polled.packets.is_empty()
     }
 }

@@ -354,6 +354,7 @@ impl Core {
                         self.context.now,
                     ));
                 }
+                PeerMessage::Events(message) => self.on_event_message(from, message),
                 PeerMessage::Feed(message) => {
                     self.messaging.on_feed_message(from, message, &mut self.context)
                 }
@@ -393,6 +394,7 @@ impl Core {
             &mut self.context.frames,
         ) {
             self.forget_removed_nodes();
+            self.messaging.collect_garbage(&self.context);
             self.gossip_periodically();
             self.control.gossip_membership(&mut self.context);
             self.report_load();
@@ -422,7 +424,7 @@ impl Core {
             self.libraries.deadline(self.context.now),
             self.blocked_clients.deadline(),
             self.wait_queues.deadline(),
-            self.messaging.feed_subscriber.deadline(),
+            self.messaging.deadline(),
             self.queues.lagging.front().map_or(Instant::MAX, |(until, _)| *until),
         ];
         let deadline = deadlines.into_iter().fold(Instant::MAX, Instant::min);
@@ -452,12 +454,14 @@ impl Core {
                 self.with_group_clean(group, Group::flush);
                 self.context.replicas.reindex(group, self.context.now, &mut self.failure_detector);
                 self.messaging.subscribe_if_unserved(group, &mut self.context);
+                self.messaging.stream_if_unserved(group, &self.context);
             }
             self.context.replicas.recycle_dirty(dirty);
             self.drain_returned();
         }
         self.process_leader_changes();
         self.broadcast_changes();
+        self.messaging.flush(&mut self.context);
         self.control.reconciler.follow(self.context.gossip.routing_version(), self.context.now);
         self.batcher.record_answers(
             self.context.effects.get(recorded..).unwrap_or_default(),
@@ -534,6 +538,7 @@ impl Core {
             frames: &mut self.context.frames,
             effects: &mut self.context.effects,
             has_tracking_clients: self.messaging.has_tracking_clients,
+            event_readers: &self.messaging.readers,
             tracking_peers: &self.records.tracking_peers,
             reads_are_slow: self.forwarder.reads_are_slow(),
             is_store_full: self.maxmemory.is_full(),

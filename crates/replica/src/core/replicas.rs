@@ -50,11 +50,13 @@ impl Core {
         let mut replica = Group::new(group, me, raft, state, clock, self.config.log_keep_bytes);
         replica.set_starting(self.context.nodes.me().readiness == Readiness::Starting);
         replica.set_bypassed(self.control.health.view.should_avoid(self.context.nodes.id()));
-        // A lost state is replaced by a snapshot, which may skip any messages.
+        // A lost state is replaced by a snapshot, which may skip any entries.
         if self.withheld().any(|withheld| withheld == group) {
-            self.context.effects.extend([Effect::EntriesSkipped, Effect::MessagesLost]);
+            self.context.effects.push(Effect::EntriesSkipped);
+            self.context.effects.extend(replica.lacks_feed().then_some(Effect::MessagesLost));
         }
         self.context.replicas.insert(group, replica);
+        self.messaging.reset_backlog(group, &self.context);
         self.refresh_voters(group);
         self.refresh_space_of(group);
         self.queues.leader_changes.push(group);
@@ -95,6 +97,7 @@ impl Core {
         if self.context.replicas.get(group).is_some_and(Group::owes_events) {
             self.messaging.skip_entries(group, &mut self.context);
         }
+        self.messaging.close_backlog(group, &self.context);
         self.with_group(group, Group::abandon);
         self.context.replicas.remove(group, tombstone, &mut self.failure_detector);
         self.queues.leader_changes.push(group);
@@ -295,7 +298,8 @@ impl Core {
         meta: &SnapshotMeta,
         state: Option<(LogTime, Option<LogTime>)>,
     ) {
-        if state.is_some() {
+        if state.is_some() && group != CONTROLLER {
+            self.context.effects.push(Effect::EntriesSkipped);
             self.messaging.skip_entries(group, &mut self.context);
         }
         self.with_group(group, |group, node| {
@@ -304,6 +308,9 @@ impl Core {
                 group.installed(node, meta.id, log_time, next_due);
             }
         });
+        if state.is_some() {
+            self.messaging.reset_backlog(group, &self.context);
+        }
     }
 
     /// Reports the local result of a consistency check.

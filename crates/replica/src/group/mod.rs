@@ -20,6 +20,7 @@ mod outbox;
 mod participants;
 mod publications;
 mod reads;
+mod release_0_6;
 mod replay;
 mod retention;
 mod staging;
@@ -36,7 +37,7 @@ use kontiki_raft::{EntryData, Output, Raft, Receipt, Role, Status, Traffic};
 use kontiki_routing::{
     Caller, Failure, GroupPlacement, PendingRead, RequestBody, Response, Target,
 };
-use kontiki_shard::{Configuration, SlotSet};
+use kontiki_shard::{Configuration, GroupRef, SlotSet};
 use kontiki_types::injection::{InjectedBug, injected, is_handover_broken};
 use kontiki_types::{
     ClusterVersion, GroupId, Index, Instant, LogId, LogTime, Member, NodeId, Slot, Term,
@@ -45,8 +46,10 @@ use kontiki_types::{
 use crate::blocking::WaitQueues;
 use crate::clock::{GroupClock, WallClocks};
 use crate::effect::Effect;
+use crate::event_feed::Readers;
 use crate::health::ClusterHealth;
 use crate::peer::{Frames, Notice};
+use crate::placement::generation_of;
 use crate::routed_request::{ReturnReason, Returned, Routed};
 use crate::txn::contention::Contention;
 use crate::txn::messages::TxnOutput;
@@ -57,6 +60,7 @@ use membership::Changes;
 use outbox::Outbox;
 use publications::Publications;
 use reads::Reads;
+use release_0_6::ProposerDelivery;
 use replay::Replay;
 use retention::Retention;
 use throttle::Throttle;
@@ -153,6 +157,8 @@ pub(crate) struct GroupContext<'a> {
     pub(crate) has_tracking_clients: bool,
     /// The peers with such clients.
     pub(crate) tracking_peers: &'a [NodeId],
+    /// The peers with subscribers.
+    pub(crate) event_readers: &'a Readers,
     /// Whether reads are disk-bound, and worth prefetching.
     pub(crate) reads_are_slow: bool,
     /// Whether the store exceeds `maxmemory` and cannot evict.
@@ -218,6 +224,7 @@ pub(crate) struct Group {
     /// See [`Group::record_participants`].
     participants: BTreeMap<Index, Vec<GroupId>>,
     publications: Publications,
+    release_0_6: ProposerDelivery,
 
     // Requests.
     writes: Writes,
@@ -275,7 +282,8 @@ impl Group {
         let mut group = Self {
             id,
             me,
-            publications: Publications::new(raft.last().index),
+            publications: Publications::default(),
+            release_0_6: ProposerDelivery::new(raft.last().index),
             raft,
             role: Role::Follower,
             term: Term(0),
@@ -315,6 +323,11 @@ impl Group {
 
     pub(crate) fn member(&self) -> Member {
         self.me
+    }
+
+    /// Returns the group's id and generation.
+    pub(crate) fn group_ref(&self) -> GroupRef {
+        GroupRef { id: self.id, joined: generation_of(self.me.replica) }
     }
 
     pub(crate) fn is_removed(&self) -> bool {
@@ -751,6 +764,7 @@ impl Group {
                 node.effects.push(Effect::WriteChunk { group, meta, offset, data });
             }
             Output::InstallSnapshot(meta) => {
+                self.release_0_6.was_at_version_6 = self.cluster_version() == ClusterVersion::SIXTH;
                 node.effects.push(Effect::InstallSnapshot { group, meta });
             }
             Output::Removed => {
@@ -801,7 +815,7 @@ impl Group {
                 // it.
                 self.propose_tick(node);
                 self.begin_recovery(node);
-                self.publications.record_leadership(term);
+                self.release_0_6.record_leadership(term);
             }
             if leader.is_some() {
                 self.redispatch_writes(node);
@@ -824,6 +838,7 @@ impl Group {
         // The snapshot covers the buffered entries.
         self.lag = Lag::after(self.lag.last_emitted.max(applied.index));
         self.retention.persisted = self.retention.persisted.max(applied.index);
+        self.release_0_6.was_at_version_6 = false;
         self.outcomes_skipped();
         self.outbox.skipped(applied.index);
         self.applied(node.now, applied, log_time, next_due);

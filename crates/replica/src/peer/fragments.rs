@@ -14,7 +14,7 @@ use bytes::Bytes;
 use kontiki_commands::command::dump::PAYLOAD_BYTES_MAX;
 use kontiki_commands::command::txn::staged_write::large_bytes;
 use kontiki_types::codec::{self, tagged};
-use kontiki_types::{ClientId, Instant, LogTime, NodeId, Seq};
+use kontiki_types::{ClientId, GroupId, Instant, LogTime, NodeId, Seq};
 
 use super::{FRAGMENT, ForwardedId, Frame, FrameBuilder, FrameError, PeerMessage};
 
@@ -23,7 +23,12 @@ const FORMAT: u8 = 1;
 /// The default size of a fragment.
 pub(super) const FRAGMENT_BYTES: usize = 1 << 20;
 
-/// The bytes that wait for one peer, from which further frames are dropped.
+/// The most fragments of a pub/sub message, unless they would exceed the default size. Each takes a
+/// round trip, which all later messages wait for.
+const MESSAGE_FRAGMENTS_MAX: usize = 64;
+
+/// The bytes that wait for one peer, from which further frames are dropped. Pub/sub messages are never
+/// sent again, so they have this much room to themselves.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
 /// The most frames that follow one transfer. Further messages overtake it.
@@ -56,6 +61,7 @@ pub(crate) enum Subject {
     Write((ClientId, Seq)),
     Answer(ForwardedId),
     Message,
+    Events(GroupId),
 }
 
 /// Something to send to a peer.
@@ -76,7 +82,7 @@ struct Outgoing {
     in_flight: Range<usize>,
     /// The times at which it was first and last sent.
     sent_at: (Instant, Instant),
-    /// `None` for a write, and once they are sent.
+    /// `None` for an unordered frame, and once they are sent.
     followers: Option<Vec<FrameBuilder>>,
 }
 
@@ -135,7 +141,9 @@ impl Transfers {
         let queue = self.outgoing.entry(to).or_default();
         // The frame may have arrived once its last fragment is in flight, so this may be a retry.
         let is_queued = |it: &Outgoing| it.subject == subject && it.in_flight.end < it.len();
-        if queue.iter().map(Outgoing::len).sum::<usize>() >= QUEUE_BYTES_MAX
+        let shares_room =
+            |it: &&Outgoing| (it.subject == Subject::Message) == (subject == Subject::Message);
+        if queue.iter().filter(shares_room).map(Outgoing::len).sum::<usize>() >= QUEUE_BYTES_MAX
             || subject != Subject::Message && queue.iter().any(is_queued)
         {
             return;
@@ -146,7 +154,7 @@ impl Transfers {
         // The id takes the place of the wall clock, which distinguishes a retry from a duplicate.
         let Some(head) = builder.take(LogTime(self.last_id)) else { return };
         let tail = builder.tail.unwrap_or_default();
-        let followers = (!matches!(subject, Subject::Write(_))).then(Vec::new);
+        let followers = matches!(subject, Subject::Answer(_) | Subject::Message).then(Vec::new);
         let (id, in_flight, sent_at) = (self.last_id, 0..0, (now, now));
         queue.push_back(Outgoing { id, subject, head, tail, in_flight, sent_at, followers });
         if queue.len() == 1 {
@@ -168,8 +176,12 @@ impl Transfers {
             return drop(self.outgoing.remove(&to));
         };
         let (start, total) = (transfer.in_flight.end, transfer.len());
-        let is_last = total - start <= large_bytes(self.fragment_bytes);
-        transfer.in_flight = start..if is_last { total } else { start + self.fragment_bytes };
+        let mut step = self.fragment_bytes;
+        if transfer.subject == Subject::Message {
+            step = step.max((total / MESSAGE_FRAGMENTS_MAX).min(FRAGMENT_BYTES));
+        }
+        let is_last = total - start <= large_bytes(step);
+        transfer.in_flight = start..if is_last { total } else { start + step };
         transfer.sent_at = (now, now);
         self.output.push((to, transfer.fragment()));
         if is_last {
@@ -271,8 +283,6 @@ impl Frame {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_types::GroupId;
-
     use super::*;
     use crate::peer::Frames;
 

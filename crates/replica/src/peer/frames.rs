@@ -7,8 +7,8 @@ use kontiki_commands::Proposal;
 use kontiki_commands::command::txn::staged_write::large_bytes;
 use kontiki_types::{ClientId, Instant, LogTime, NodeId, Seq};
 
-use super::FrameBuilder;
 use super::fragments::{FRAGMENT_BYTES, Fragment, Output, Subject, Transfers};
+use super::{EventBatch, EventMessage, FrameBuilder};
 
 /// Size at which a frame is closed and another started. Even with the largest message (one
 /// maximum-size entry) on top, it stays within the transport's limit.
@@ -83,6 +83,19 @@ impl Frames {
             return build(self.to(to));
         }
         self.transfers.send(to, Subject::Write(id), now, build);
+        self.send_fragments();
+    }
+
+    /// Sends a batch of an event feed. It may overtake other messages, and be overtaken.
+    pub(crate) fn send_events(&mut self, to: NodeId, batch: EventBatch, now: Instant) {
+        // Only a single entry can make a batch large.
+        let bytes = batch.events.iter().map(|(_, it)| it.channel.len() + it.payload.len());
+        let is_large = bytes.sum::<usize>() > self.large_bytes.max(FRAME_BYTES);
+        let (subject, message) = (Subject::Events(batch.group.id), EventMessage::Batch { batch });
+        if !is_large {
+            return self.to(to).events(&message);
+        }
+        self.transfers.send(to, subject, now, |frame| frame.events(&message));
         self.send_fragments();
     }
 

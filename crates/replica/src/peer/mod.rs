@@ -8,6 +8,7 @@
 //! The CRC is needed because the content is trusted. A bit flipped in an entry in transit would
 //! make a replica diverge permanently, and TCP's 16-bit checksum misses one in 65,536 corruptions.
 
+mod events;
 mod feed;
 mod forwarded;
 mod fragments;
@@ -36,6 +37,7 @@ use thiserror::Error;
 use crate::membership::message::MembershipMessage;
 use crate::txn::messages::LockMessage;
 
+pub(crate) use events::{CursorReport, EventBatch, EventMessage, Horizon};
 pub(crate) use feed::{ChangeReport, FeedMessage};
 pub use forwarded::{Forwarded, ForwardedAnswer, ForwardedId, ForwardedRequest};
 pub(crate) use fragments::{Fragment, Subject};
@@ -109,6 +111,8 @@ pub enum PeerMessage {
     Feed(FeedMessage),
     /// A message about the cluster record.
     Record(RecordMessage),
+    /// A message of the event feeds, or of the flow control of pub/sub.
+    Events(EventMessage),
 }
 
 /// An error decoding a frame.
@@ -156,6 +160,7 @@ const VIEW_PACKET: u8 = 18;
 const FRAGMENT: u8 = 19;
 const FEED: u8 = 20;
 const RECORD: u8 = 21;
+const EVENTS: u8 = 22;
 
 /// The version of the encoding of membership messages.
 const MEMBERSHIP_FORMAT: u8 = 1;
@@ -465,6 +470,7 @@ impl Frame {
             VIEW_PACKET => PeerMessage::ViewPacket(self.copy_until(end)),
             FRAGMENT => self.fragment(end)?,
             FEED => self.feed(end)?,
+            EVENTS => self.events(end)?,
             RECORD => PeerMessage::Record(self.versioned(record::FORMAT, end)?),
             _ => return self.malformed("unknown kind of message"),
         };

@@ -3,7 +3,7 @@
 use kontiki_commands::EventFlags;
 use kontiki_commands::command::settings::Setting;
 use kontiki_routing::{RequestBody, Target};
-use kontiki_types::{NodeId, Slot};
+use kontiki_types::{ClusterVersion, NodeId, Slot};
 
 use crate::world::{World, client, set};
 
@@ -19,7 +19,16 @@ fn write(world: &mut World, number: u64) -> String {
 
 #[test]
 fn each_event_is_delivered_once_across_leader_change() {
-    let mut world = World::new(4, &[(1, &[1, 2, 3])]);
+    check_leader_change(|_| ClusterVersion::NEWEST);
+}
+
+#[test]
+fn proposers_deliver_the_events_at_version_6() {
+    check_leader_change(|_| ClusterVersion::SIXTH);
+}
+
+fn check_leader_change(version: fn(NodeId) -> ClusterVersion) {
+    let mut world = World::with_versions(4, &[(1, &[1, 2, 3])], version);
     world.wait_for_leaders(&[1]);
     let flags = EventFlags::parse("K$").expect("valid flags");
     for node in 1..=4 {
@@ -29,6 +38,7 @@ fn each_event_is_delivered_once_across_leader_change() {
     world.until("all nodes have the setting", |world| {
         world.nodes.values().all(|node| node.events == flags)
     });
+    world.subscribe_everywhere();
     let mut written: Vec<String> = (1..20).map(|number| write(&mut world, number)).collect();
     world.run(100);
     for node in world.nodes.values() {
@@ -39,12 +49,6 @@ fn each_event_is_delivered_once_across_leader_change() {
     written.extend((20..40).map(|number| write(&mut world, number)));
     world.run(100);
     for (id, node) in world.nodes.iter().filter(|(id, _)| id.0 != leader) {
-        // Node 4 may have to disconnect its subscribers, since it got its notifications from the
-        // old leader.
-        assert!(
-            node.delivered == written || id.0 == 4 && node.missed > 0,
-            "{id}: {:?}",
-            node.delivered
-        );
+        assert_eq!((&node.delivered, node.missed), (&written, 0), "node {id}");
     }
 }

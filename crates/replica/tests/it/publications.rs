@@ -14,6 +14,7 @@ fn world() -> World {
     let groups: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])];
     let mut world = World::new(4, groups);
     world.run(3000);
+    world.subscribe_everywhere();
     world
 }
 
@@ -61,6 +62,51 @@ fn reply_and_participants_wait_for_a_lagging_replica() {
 }
 
 #[test]
+fn reply_waits_for_a_node_without_a_replica() {
+    let mut world = world();
+    let gateway = world.leader(1).unwrap();
+    for (number, key) in (1..=6).zip(["b", "a"].into_iter().cycle()) {
+        let ticket = publish(&mut world, gateway, number, &[key]);
+        world.answer(gateway, ticket);
+        assert_eq!(world.node(4).delivered.len() as u64, number);
+    }
+    world.partitioned.insert(NodeId(4));
+    let ticket = publish(&mut world, gateway, 7, &["b"]);
+    world.run(100);
+    assert!(world.take_answer(gateway, ticket).is_none());
+    world.run(300);
+    assert!(world.take_answer(gateway, ticket).is_some());
+}
+
+#[test]
+fn node_with_a_stalled_replica_reads_another_feed() {
+    let mut world = world();
+    let (gateway, slow) = (world.leader(1).unwrap(), follower(&world));
+    world.stall_apply(slow);
+    publish(&mut world, gateway, 1, &["b"]);
+    world.run(1000);
+    assert_eq!(world.node(slow).delivered, ["c 1"]);
+    world.resume_apply();
+    world.run(100);
+    assert_eq!(world.node(slow).delivered, ["c 1"]);
+}
+
+#[test]
+fn lost_and_duplicated_frames_change_no_delivery() {
+    let mut world = world();
+    (world.loss_interval, world.duplicate_interval) = (7, 5);
+    for number in 1..=30 {
+        let ticket = publish(&mut world, 4, number, &["b"]);
+        world.answer(4, ticket);
+    }
+    world.run(2000);
+    let expected: Vec<String> = (1..=30).map(|number| format!("c {number}")).collect();
+    for node in world.nodes.values() {
+        assert_eq!((&node.delivered, node.missed), (&expected, 0));
+    }
+}
+
+#[test]
 fn dead_replica_delays_only_one_reply() {
     let mut world = world();
     let gateway = world.leader(1).unwrap();
@@ -83,8 +129,12 @@ fn failover_neither_loses_nor_repeats_a_message() {
         world.answer(gateway, ticket);
         world.partitioned.clear();
         world.run(1000);
-        for node in 1..=3 {
-            assert_eq!(world.node(node).delivered, ["c 1"], "after {millis} ms");
+        for node in world.nodes.values() {
+            assert_eq!(
+                (&node.delivered[..], node.missed),
+                (&["c 1".to_owned()][..], 0),
+                "{millis} ms"
+            );
         }
     }
 }

@@ -211,6 +211,15 @@ impl World {
         world
     }
 
+    /// Gives every node a subscriber, and waits until all are confirmed.
+    pub fn subscribe_everywhere(&mut self) {
+        self.until("the subscriptions", |world| {
+            let nodes = world.nodes.values_mut();
+            nodes.map(|node| usize::from(!node.core.set_has_subscribers(true))).sum::<usize>() == 0
+        });
+        self.run(5);
+    }
+
     /// Opens an empty replica that no leader knows about.
     pub fn open_empty(&mut self, node: u64, group: u32) {
         self.open(node, group, None);
@@ -500,7 +509,7 @@ impl World {
                 node.delivered
                     .push(parts.map(|part| String::from_utf8_lossy(&part).into_owned()).join(" "));
             }
-            Effect::MessagesLost => node.missed += 1,
+            Effect::MessagesLost | Effect::NotificationsLost => node.missed += 1,
             _ => {}
         }
     }

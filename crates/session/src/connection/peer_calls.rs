@@ -74,8 +74,9 @@ pub(crate) struct SubscriptionBarrier {
     /// Whether there are changes that `call` does not cover.
     has_changes: bool,
     call: Option<CallId>,
-    /// Whether the next change waits for the peers to release their leases.
-    pub(crate) awaits_leases: bool,
+    /// Whether the next deferred action waits: a subscription for the peers to release their leases,
+    /// or a message for room in the window.
+    pub(crate) awaits_admission: bool,
 }
 
 impl SubscriptionBarrier {
@@ -95,7 +96,9 @@ impl SubscriptionBarrier {
         with_view(host, |view| {
             self.call.take_if(|call| view.take_call(*call) != CallStatus::Pending);
             if self.call.is_none() && std::mem::take(&mut self.has_changes) {
-                self.call = view.start_call(connection, Vec::new());
+                let mut has_subscribers = false;
+                host.with_subscriptions(&mut |table| has_subscribers = table.has_subscribers());
+                self.call = view.start_subscription_barrier(connection, has_subscribers);
             }
         });
     }

@@ -1,14 +1,14 @@
-//! The pub/sub messages of transactions and scripts. They are logged, so that every replica delivers
+//! The pub/sub messages of transactions and scripts. They are logged, so that every node delivers
 //! them in commit order.
 
 use bytes::Bytes;
-use kontiki_types::{Index, LogTime, SYSTEM_DATABASE};
+use kontiki_types::{LogTime, SYSTEM_DATABASE};
 use kontiki_values::Reply;
 
 use super::encoding::{decode_field, encode_field};
 use crate::AccessMut;
 use crate::command::framework::declare::{WriteCommand, command};
-use crate::notifications::KeyEvent;
+use crate::notifications::{EventOrigin, KeyEvent};
 
 command! {
     /// PUBLISH or SPUBLISH in a transaction or script. The gateway fills in the number of receivers.
@@ -26,36 +26,20 @@ impl WriteCommand for Publish {
     }
 }
 
-/// A message that an applied entry has published.
-///
-/// It shares the queue of keyspace notifications, to keep its place among them and to be rolled back
-/// with them. There it is an event of the system database, whose keys have no notifications.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Publication {
-    /// The entry's index.
-    pub index: Index,
-    /// Whether the entry's log time precedes the start of this node.
-    pub is_old: bool,
-    /// The message.
-    pub message: Publish,
-}
-
-impl Publication {
-    /// Wraps the message in an event.
-    pub fn into_event(self) -> KeyEvent {
-        let Publish { is_for_shard, channel, payload } = self.message;
-        let key = encode_field(&((self.index.0, self.is_old), (is_for_shard, (channel, payload))));
-        KeyEvent { name: "publish", database: SYSTEM_DATABASE, key }
+impl Publish {
+    /// Wraps the message of an applied entry in an event.
+    ///
+    /// It shares the queue of keyspace notifications, to keep its place among them and to be rolled
+    /// back with them. There it is an event of the system database, whose keys have no notifications.
+    pub fn into_event(self, origin: EventOrigin) -> KeyEvent {
+        let key = encode_field(&(self.is_for_shard, (self.channel, self.payload)));
+        KeyEvent { name: "publish", database: SYSTEM_DATABASE, key, origin }
     }
 
     /// Returns the message in an event, or `None` for a keyspace notification.
     pub fn from_event(event: &KeyEvent) -> Option<Self> {
         let encoded = (event.database == SYSTEM_DATABASE).then_some(&event.key)?;
-        let ((index, is_old), (is_for_shard, (channel, payload))) = decode_field(encoded).ok()?;
-        Some(Self {
-            index: Index(index),
-            is_old,
-            message: Publish { is_for_shard, channel, payload },
-        })
+        let (is_for_shard, (channel, payload)) = decode_field(encoded).ok()?;
+        Some(Self { is_for_shard, channel, payload })
     }
 }

@@ -87,13 +87,13 @@ fn cross_database_commands_notify_both() {
 }
 
 #[test]
-fn expiry_notifies_once_and_replay_never() {
+fn expiry_notifies_once_and_replay_is_marked() {
     let mut group = Group::new();
     group.apply(&[Proposal::upgrade(LogTime(0), ClusterVersion::NEWEST)]);
     let mut notified = |flags: &str, since: u64, entries: &dyn Fn(&mut Group)| {
         group.machine.set_events(EventFlags::parse(flags).expect("valid flags"), LogTime(since));
         entries(&mut group);
-        let events = group.take_events().into_iter();
+        let events = group.take_events().into_iter().filter(|event| !event.origin.is_old);
         events.map(|KeyEvent { name, key, .. }| format_event(name, &key)).collect::<Vec<_>>()
     };
     let set = |group: &mut Group| drop(group.run("SET k v PX 10"));
@@ -161,8 +161,9 @@ impl Pair {
         self.group.write(write.proposal());
         let events = self.group.take_events().into_iter();
         let events = events.filter(|event| event.name != "expired");
-        let event =
-            |KeyEvent { name, database, key }| format_event(&format!("{database}__:{name}"), &key);
+        let event = |KeyEvent { name, database, key, .. }| {
+            format_event(&format!("{database}__:{name}"), &key)
+        };
         events.map(event).collect()
     }
 }

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::scripts::needs_leader;
 use kontiki_commands::command::{Parsed, Read};
-use kontiki_routing::Message;
+use kontiki_routing::{Message, MessageBytes};
 use kontiki_types::Slot;
 use kontiki_values::Reply;
 
@@ -85,13 +85,20 @@ impl QueueItem {
         if let CommandState::Ready(reply) = &mut self.state {
             let Some(effects) = &mut self.effects else { return };
             if !effects.subscription_changes.is_empty() {
-                barrier.awaits_leases =
+                barrier.awaits_admission =
                     !apply_changes(&effects.subscription_changes, client.id(), host);
-                if barrier.awaits_leases {
+                if barrier.awaits_admission {
                     return;
                 }
                 barrier.record_change();
                 effects.subscription_changes.clear();
+            }
+            if !effects.are_messages_logged && !effects.messages.is_empty() {
+                let messages = effects.messages.iter().map(|it| &it.message);
+                barrier.awaits_admission = !admit(messages, client.id(), host);
+                if barrier.awaits_admission {
+                    return;
+                }
             }
             // A transaction that had no effect, or has an unknown outcome, publishes nothing.
             let messages = std::mem::take(&mut effects.messages);
@@ -120,6 +127,10 @@ impl QueueItem {
         let CommandState::Deferred(action) = self.state.take() else { return };
         self.state = match action {
             DeferredAction::Publish(message) => {
+                barrier.awaits_admission = !admit([&message], client.id(), host);
+                if barrier.awaits_admission {
+                    return self.state = CommandState::Deferred(DeferredAction::Publish(message));
+                }
                 CommandState::Ready(publish(message, cluster, host))
             }
             DeferredAction::Monitor => {
@@ -135,8 +146,8 @@ impl QueueItem {
             DeferredAction::Change(changes) => {
                 // Confirmations are pushes, which `CLIENT REPLY OFF` does not suppress.
                 self.silent = false;
-                barrier.awaits_leases = !apply_changes(&changes, client.id(), host);
-                if barrier.awaits_leases {
+                barrier.awaits_admission = !apply_changes(&changes, client.id(), host);
+                if barrier.awaits_admission {
                     return self.state = CommandState::Deferred(DeferredAction::Change(changes));
                 }
                 barrier.record_change();
@@ -144,6 +155,17 @@ impl QueueItem {
             }
         };
     }
+}
+
+/// Returns whether a connection may publish these messages now. If not, it is woken in its turn.
+fn admit<'a>(
+    messages: impl IntoIterator<Item = &'a Message>,
+    connection: u64,
+    host: &dyn Host,
+) -> bool {
+    let mut bytes = MessageBytes::default();
+    messages.into_iter().for_each(|message| bytes += MessageBytes::of(message));
+    with_view(host, |view| view.admit_messages(connection, bytes)).unwrap_or(true)
 }
 
 /// Publishes a message, and returns the number of its receivers on the nodes that the client sees.

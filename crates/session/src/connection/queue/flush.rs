@@ -43,6 +43,9 @@ impl Connection {
             if let Some(host) = host {
                 let barrier = &mut self.subscription_barrier;
                 front.run_deferred(&self.client, &self.cluster, barrier, host);
+                if barrier.awaits_admission {
+                    break;
+                }
             }
             // An `EXEC` that contains `SELECT` is always the last accepted command.
             if self.client.has_pending_select()

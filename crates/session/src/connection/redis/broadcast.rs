@@ -22,7 +22,7 @@ impl Connection {
     pub fn awaits_peers(&self) -> bool {
         self.broadcast.is_parked()
             || self.is_output_held()
-            || self.subscription_barrier.awaits_leases
+            || self.subscription_barrier.awaits_admission
     }
 
     /// Returns whether [`Connection::output`] may be written. If the host has a cluster view, call
@@ -87,9 +87,9 @@ impl Connection {
         self.peer_command(local.name, &local.args, host).map(|_| refusal.clone())
     }
 
-    /// Retries a waiting subscription, and executes the parked command if its call has ended.
+    /// Retries a waiting subscription or message, and executes the parked command if its call has ended.
     pub(crate) fn resume_broadcast(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
-        if self.subscription_barrier.awaits_leases {
+        if self.subscription_barrier.awaits_admission {
             self.flush(Some(host));
         }
         let Some(args) = self.broadcast.unpark(host) else { return };
