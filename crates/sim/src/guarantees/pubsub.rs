@@ -2,15 +2,18 @@
 //!
 //! - Once faults heal, a subscriber has every message that was published after its confirmation, once,
 //!   or was disconnected.
-//! - The plain messages of one connection arrive in order, without gaps. So do the logged ones on a
-//!   node that had a replica of their group when they were sent.
-//! - Only a fault, or a snapshot that skips its keyspace notifications, disconnects a subscriber.
+//! - The plain messages of one connection arrive in order, without gaps.
+//! - So do all messages and keyspace notifications in one group's log, acknowledged or not.
+//! - Only a fault disconnects a subscriber.
+//!
+//! Entries at cluster version 6 have the weaker guarantees of 0.6.0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_commands::EventFlags;
+use kontiki_commands::command::txn::publish::Publish;
 use kontiki_resp::Reply;
-use kontiki_types::{Epoch, Instant, NodeId};
+use kontiki_types::{ClusterVersion, Epoch, GroupId, Instant, NodeId};
 
 use super::link::{Link, LinkEvent, Turn, number_in};
 use crate::invariants::{Checked, Violation};
@@ -29,6 +32,8 @@ pub(super) struct PubSubClients {
     /// The subscribers, of which every second one also gets keyspace notifications, if enabled.
     subscribers: [Subscriber; 4],
     messages: Vec<SentMessage>,
+    /// The number of messages that are in a feed.
+    fed: usize,
     kinds: &'static [MessageKind],
     /// The payload for a channel without subscribers, in runs that have one.
     bulk: Option<String>,
@@ -57,6 +62,8 @@ struct SentMessage {
     connection: usize,
     node: NodeId,
     sent_at: Instant,
+    /// The group whose event feed has the message, and its rank among all such messages.
+    feed: Option<(GroupId, usize)>,
     /// For a logged message, the nodes that lacked a replica of some group when it was sent.
     forwarded_to: Vec<NodeId>,
     is_acknowledged: bool,
@@ -69,7 +76,7 @@ struct Subscriber {
     /// The kinds of messages that are confirmed, each with the time of that.
     confirmed: BTreeMap<MessageKind, Instant>,
     received: BTreeSet<usize>,
-    /// The last logged message of each connection, with the epoch if the node had all replicas.
+    /// The last logged message of each connection at cluster version 6, with the epoch if the node had all replicas.
     last_logged: BTreeMap<usize, (usize, Option<Epoch>)>,
 }
 
@@ -84,14 +91,21 @@ impl PubSubClients {
         if kinds.contains(&MessageKind::Notification) {
             cluster.set_event_flags(EventFlags::parse("K$").expect("valid flags"));
         }
-        // Each fragment takes a round trip, so tiny ones cannot keep up with such messages.
-        let has_bulk = kinds.len() == 1 && !cluster.has_small_chunks();
-        let bulk = has_bulk.then(|| "x".repeat(BULK_BYTES));
+        let bulk = (kinds.len() == 1).then(|| "x".repeat(BULK_BYTES));
         let (publishers, subscribers, messages) = Default::default();
-        Self { publishers, subscribers, messages, kinds, churn: random.between(5, 100), bulk }
+        Self {
+            publishers,
+            subscribers,
+            messages,
+            fed: 0,
+            kinds,
+            churn: random.between(5, 100),
+            bulk,
+        }
     }
 
     pub(super) fn tick(&mut self, turn: &mut Turn<'_>) -> Checked {
+        self.record_feeds(turn.cluster);
         (0..self.publishers.len()).for_each(|position| self.publish(turn, position));
         for (position, subscriber) in self.subscribers.iter_mut().enumerate() {
             subscriber.receive(turn, &self.messages, self.kinds)?;
@@ -112,6 +126,25 @@ impl PubSubClients {
             }
         }
         Ok(())
+    }
+
+    /// Ranks the messages by their first application, which within a group is the order of its log.
+    fn record_feeds(&mut self, cluster: &mut StoreCluster) {
+        for (group, event) in cluster.take_key_events() {
+            let text = match Publish::from_event(&event) {
+                Some(message) if message.channel == CHANNEL => message.payload,
+                None if event.key.starts_with(b"event:") => event.key,
+                _ => continue,
+            };
+            let message = number_in(&Reply::Bulk(text)).and_then(|it| self.messages.get_mut(it));
+            if let Some(message) = message
+                && event.origin.version >= ClusterVersion::SEVENTH
+                && message.feed.is_none()
+            {
+                message.feed = Some((group, self.fed));
+                self.fed += 1;
+            }
+        }
     }
 
     fn publish(&mut self, turn: &mut Turn<'_>, position: usize) {
@@ -150,6 +183,7 @@ impl PubSubClients {
             connection,
             node,
             sent_at,
+            feed: None,
             forwarded_to,
             is_acknowledged,
         });
@@ -166,9 +200,11 @@ impl PubSubClients {
         for subscriber in &self.subscribers {
             let Some(node) = subscriber.link.node() else { continue };
             for (number, message) in self.messages.iter().enumerate() {
-                // The guide allows a leader's crash to lose these on a node without a replica.
+                // In 0.6.0, a leader's crash can lose these on a node without a replica.
                 let may_be_lost = || {
-                    message.forwarded_to.contains(&node) && cluster.has_crash_since(message.sent_at)
+                    message.feed.is_none()
+                        && message.forwarded_to.contains(&node)
+                        && cluster.has_crash_since(message.sent_at)
                 };
                 if subscriber.misses(number, message) && !may_be_lost() {
                     let text =
@@ -192,7 +228,7 @@ fn nodes_without_some_replica(cluster: &StoreCluster) -> Vec<NodeId> {
 
 impl Subscriber {
     fn misses(&self, number: usize, message: &SentMessage) -> bool {
-        message.is_acknowledged
+        (message.is_acknowledged || message.feed.is_some())
             && self.confirmed.get(&message.kind).is_some_and(|at| *at <= message.sent_at)
             && !self.received.contains(&number)
     }
@@ -251,6 +287,7 @@ impl Subscriber {
             (other.kind, other.connection) == (message.kind, message.connection)
         };
         let misplaced = match message.kind {
+            _ if message.feed.is_some() => self.misplaced_in_feed(message, messages),
             MessageKind::Plain => related.find_map(|(other, sent)| {
                 let is_misplaced = if other < number {
                     self.misses(other, sent)
@@ -259,7 +296,7 @@ impl Subscriber {
                 };
                 (is_related(sent) && is_misplaced).then_some(other)
             }),
-            // Its proposer forwards it, and may be slower than a replica that the node has gained since.
+            // In 0.6.0, its proposer forwards it, and may be slower than a replica that the node has gained since.
             MessageKind::Logged if message.forwarded_to.contains(&node) => None,
             MessageKind::Logged => {
                 let routing = cluster.routing_of(node);
@@ -273,11 +310,25 @@ impl Subscriber {
             MessageKind::Notification => None,
         };
         misplaced.map_or(Ok(()), |other| {
-            let relation = if other < number { "without" } else { "after" };
+            let relation = if self.received.contains(&other) { "after" } else { "without" };
             fail(
                 "A publisher's order holds",
                 format!("of node {} {relation} {other}", message.node),
             )
+        })
+    }
+
+    /// Returns an earlier message of the same feed that is missing, or a later one that has arrived.
+    fn misplaced_in_feed(&self, message: &SentMessage, messages: &[SentMessage]) -> Option<usize> {
+        let (group, rank) = message.feed?;
+        messages.iter().enumerate().position(|(number, other)| match other.feed {
+            Some((of, other_rank)) if of == group && other_rank < rank => {
+                self.misses(number, other)
+            }
+            Some((of, other_rank)) if of == group => {
+                other_rank > rank && self.received.contains(&number)
+            }
+            _ => false,
         })
     }
 

@@ -6,7 +6,8 @@ use kontiki_commands::EventFlags;
 use kontiki_replica::GroupConfig;
 use kontiki_resp::Reply;
 use kontiki_routing::ChangeKind;
-use kontiki_types::NodeId;
+use kontiki_types::{Instant, NodeId};
+use kontiki_wal::disk::Crash;
 
 use super::link::number_in;
 use crate::store_cluster::{ClientId, StoreCluster, StoreConfig, StreamEvent};
@@ -44,15 +45,16 @@ fn subscribe_during(
     }
     cluster.run(Duration::from_secs(2)).unwrap();
     let all = cluster.take_stream_events();
-    let received = |client: ClientId| {
-        let own = || all.iter().filter(move |it| it.0 == client).map(|it| &it.2);
-        let numbers = own().filter_map(|event| match event {
-            StreamEvent::Reply(Reply::Array(parts)) => number_in(&parts[2]),
-            _ => None,
-        });
-        (numbers.collect(), own().any(|event| matches!(event, StreamEvent::Closed)))
-    };
-    (received(channel), received(events))
+    (received(&all, channel), received(&all, events))
+}
+
+fn received(all: &[(ClientId, Instant, StreamEvent)], client: ClientId) -> Received {
+    let own = || all.iter().filter(move |it| it.0 == client).map(|it| &it.2);
+    let numbers = own().filter_map(|event| match event {
+        StreamEvent::Reply(Reply::Array(parts)) => number_in(&parts[2]),
+        _ => None,
+    });
+    (numbers.collect(), own().any(|event| matches!(event, StreamEvent::Closed)))
 }
 
 fn add_spare(cluster: &mut StoreCluster, number: usize) {
@@ -67,10 +69,8 @@ fn everything() -> Received {
 }
 
 #[test]
-fn a_snapshot_disconnects_only_the_subscribers_of_notifications() {
-    let (channel, (_, is_disconnected)) = subscribe_during(1 << 10, add_spare);
-    assert_eq!(channel, everything());
-    assert!(is_disconnected);
+fn a_snapshot_loses_no_notification() {
+    assert_eq!(subscribe_during(1 << 10, add_spare), (everything(), everything()));
 }
 
 #[test]
@@ -86,13 +86,92 @@ fn a_replica_that_replays_the_log_repeats_no_notification_and_loses_none_when_re
 }
 
 #[test]
-fn leader_changes_neither_repeat_nor_lose_notifications() {
-    let (_, (mut events, is_disconnected)) = subscribe_during(1 << 30, |cluster, number| {
+fn leader_changes_neither_repeat_reorder_nor_lose_notifications() {
+    let (_, events) = subscribe_during(1 << 30, |cluster, number| {
         if let Some(leader) = cluster.leader().filter(|_| number % 2 == 0) {
             cluster.change(leader, ChangeKind::Transfer(NodeId(leader.0 % 3 + 1)));
         }
     });
-    // Those of different leaders may overtake each other.
-    events.sort_unstable();
-    assert_eq!((events, is_disconnected), everything());
+    assert_eq!(events, everything());
+}
+
+/// Returns a store with a subscriber of `news` on the node without a replica.
+fn subscribed_store(seed: u64) -> (StoreCluster, ClientId) {
+    let mut cluster = StoreCluster::new(StoreConfig { spares: 1, ..Default::default() }, seed);
+    cluster.network().keep_order();
+    cluster.run(Duration::from_secs(2)).unwrap();
+    let subscriber = cluster.open_stream(SPARE).unwrap();
+    cluster.send_commands(subscriber, &[&["SUBSCRIBE", "news"]]);
+    cluster.run(Duration::from_secs(1)).unwrap();
+    (cluster, subscriber)
+}
+
+/// Returns the number of a client's integer replies.
+fn replies(all: &[(ClientId, Instant, StreamEvent)], client: ClientId) -> usize {
+    let is_reply = |event: &StreamEvent| matches!(event, StreamEvent::Reply(Reply::Integer(_)));
+    all.iter().filter(|it| it.0 == client && is_reply(&it.2)).count()
+}
+
+#[test]
+fn a_leader_dies_and_returns_unnoticed_by_the_subscribers_of_scripts() {
+    const SCRIPT: &str = "return redis.call('PUBLISH', 'news', redis.call('INCR', KEYS[1]) - 1)";
+    for seed in 0..8 {
+        let (mut cluster, subscriber) = subscribed_store(seed);
+        let leader = cluster.leader().unwrap();
+        for number in 0..WRITES {
+            let publisher = cluster.open_stream(NodeId(leader.0 % 3 + 1)).unwrap();
+            cluster.send_commands(publisher, &[&["EVAL", SCRIPT, "1", "count"]]);
+            cluster.run(Duration::from_millis(1)).unwrap();
+            if number == WRITES * 3 / 4 {
+                cluster.crash(leader, Crash::Kill(seed));
+            }
+        }
+        cluster.run(Duration::from_secs(3)).unwrap();
+        cluster.start(leader).unwrap();
+        cluster.run(Duration::from_secs(3)).unwrap();
+        assert_eq!(received(&cluster.take_stream_events(), subscriber), everything(), "{seed}");
+    }
+}
+
+/// The number of 2 MiB messages that overflow a peer's queue.
+const BURST: usize = 40;
+
+/// Publishes a burst, and then a message on `news`. Returns that publisher.
+fn publish_burst(cluster: &mut StoreCluster) -> ClientId {
+    let (publisher, payload) = (cluster.open_stream(NodeId(1)).unwrap(), "x".repeat(2 << 20));
+    let mut commands = vec![["PUBLISH", "bulk", &payload]; BURST];
+    commands.push(["PUBLISH", "news", "0"]);
+    cluster.send_commands(publisher, &commands.iter().map(|it| &it[..]).collect::<Vec<_>>());
+    publisher
+}
+
+#[test]
+fn a_burst_slows_its_publisher_and_disconnects_nobody() {
+    let (mut cluster, subscriber) = subscribed_store(1);
+    // Otherwise the publishing node would soon skip this one.
+    cluster.send_commands(subscriber, &[&["SUBSCRIBE", "bulk"]]);
+    cluster.run(Duration::from_millis(100)).unwrap();
+    let publisher = publish_burst(&mut cluster);
+    cluster.run(Duration::from_secs(5)).unwrap();
+    let all = cluster.take_stream_events();
+    assert_eq!(
+        (replies(&all, publisher), received(&all, subscriber)),
+        (BURST + 1, (vec![0], false))
+    );
+}
+
+#[test]
+fn a_dead_node_stops_a_publisher_only_briefly() {
+    let (mut cluster, subscriber) = subscribed_store(1);
+    cluster.crash(NodeId(2), Crash::LoseAll);
+    let publisher = publish_burst(&mut cluster);
+    cluster.run(Duration::from_millis(500)).unwrap();
+    let mut all = cluster.take_stream_events();
+    assert!(replies(&all, publisher) < BURST / 4, "the publisher waits for the node at first");
+    cluster.run(Duration::from_secs(2)).unwrap();
+    all.extend(cluster.take_stream_events());
+    assert_eq!(
+        (replies(&all, publisher), received(&all, subscriber)),
+        (BURST + 1, (vec![0], false))
+    );
 }

@@ -10,6 +10,7 @@ use kontiki_apply::{
     BackgroundJob, Event, ImportResult, LogRequest, Offloaded, Outputs, Stage, StageError,
     StageErrorKind, Task,
 };
+use kontiki_commands::KeyEvent;
 use kontiki_commands::command::functions::LibraryCache;
 use kontiki_commands::command::txn::fetch::Fetch;
 use kontiki_commands::execute_batch;
@@ -63,6 +64,8 @@ pub(super) struct StageOutput {
     pub(super) suspended: Vec<(Job, GroupId, Fetch)>,
     /// The groups that have installed a snapshot, each with whether it has a migration in progress.
     pub(super) installs: Vec<(GroupId, bool)>,
+    /// The messages and keyspace notifications of the applied entries.
+    pub(super) key_events: Vec<(GroupId, KeyEvent)>,
 }
 
 pub(super) struct ApplyStage {
@@ -188,7 +191,7 @@ impl ApplyStage {
         let Outputs { events, log, errands } = std::mem::take(&mut self.outputs);
         let mut output = StageOutput { log, ..std::mem::take(&mut self.output) };
         output.background.extend(errands.into_iter().map(Background::Job));
-        events.iter().for_each(|event| self.count_snapshot(event, &mut output));
+        events.iter().for_each(|event| self.observe(event, &mut output));
         output.results.extend(events.into_iter().map(Input::Event));
         output
     }
@@ -294,8 +297,11 @@ impl ApplyStage {
         Err(StageError { group, reason, kind: StageErrorKind::Failure })
     }
 
-    fn count_snapshot(&mut self, event: &Event, output: &mut StageOutput) {
+    fn observe(&mut self, event: &Event, output: &mut StageOutput) {
         match *event {
+            Event::Applied { group, ref events, .. } => {
+                output.key_events.extend(events.iter().map(|event| (group, event.clone())));
+            }
             Event::SnapshotBuilt { built: Some(_), .. } => self.snapshots_built += 1,
             Event::SnapshotInstalled { group, state: Some(_), .. } => {
                 self.snapshots_installed += 1;

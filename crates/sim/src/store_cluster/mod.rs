@@ -176,7 +176,7 @@ struct Node {
     disturbed_at: Option<Instant>,
     /// Whether its last process ended without a graceful shutdown.
     has_crashed: bool,
-    /// The last time that a snapshot skipped entries of a data group.
+    /// The last time that a snapshot skipped entries of a data group at cluster version 6.
     skipped_at: Option<Instant>,
     /// The groups that it has led since their last snapshot here.
     led_groups: BTreeSet<GroupId>,
@@ -251,6 +251,8 @@ pub struct StoreCluster {
     next_ticket: u64,
     completed_requests: Vec<CompletedRequest>,
     stream_events: Vec<(ClientId, Instant, StreamEvent)>,
+    /// The events of the entries that any replica has applied, once a client has asked for them.
+    key_events: Option<Vec<(GroupId, kontiki_commands::KeyEvent)>>,
     /// The driver calls of native clients by ticket, each with its node and its result.
     calls: BTreeMap<u64, (NodeId, Option<Completion>)>,
     disk_capacity: u64,
@@ -305,10 +307,6 @@ impl StoreCluster {
             config.moves.attempt = config.moves.attempt.max(Duration::from_secs(8));
         }
         Self::with_chunk_bytes(config, seed, bytes)
-    }
-
-    pub(crate) fn has_small_chunks(&self) -> bool {
-        self.chunk_bytes < CHUNK_BYTES
     }
 
     /// Like [`StoreCluster::new`], with this size of fragments and chunks.
@@ -375,6 +373,7 @@ impl StoreCluster {
             next_ticket: 1,
             completed_requests: Vec::new(),
             stream_events: Vec::new(),
+            key_events: None,
             calls: BTreeMap::new(),
             disk_capacity: log_stage::UNLIMITED_CAPACITY,
             job_times,

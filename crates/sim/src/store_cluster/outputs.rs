@@ -91,6 +91,11 @@ impl StoreCluster {
                         self.record_skip(group, id);
                     }
                 }
+                NodeOutput::KeyEvents(events) => {
+                    if let Some(recorded) = &mut self.key_events {
+                        recorded.extend(events);
+                    }
+                }
                 NodeOutput::Installing => self.on_install_or_removal(id),
                 NodeOutput::Bootstrapping(group, member) => {
                     self.log_trace(|| format!("g{group} n{id} bootstrapped its replica"));

@@ -5,11 +5,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_commands::EventFlags;
 use kontiki_commands::command::settings::Setting;
+use kontiki_commands::{EventFlags, KeyEvent};
 use kontiki_driver::{Call, Completion, Input, ShutdownPhase};
 use kontiki_routing::RoutingTable;
-use kontiki_types::{GroupId, Instant, NodeId};
+use kontiki_types::{ClusterVersion, GroupId, Instant, NodeId};
 
 use super::{ClientId, StoreCluster, StreamEvent};
 
@@ -40,6 +40,11 @@ impl StoreCluster {
     /// Drains the events of all streams, each with the time of its arrival.
     pub(crate) fn take_stream_events(&mut self) -> Vec<(ClientId, Instant, StreamEvent)> {
         std::mem::take(&mut self.stream_events)
+    }
+
+    /// Drains the events of the entries that any replica has applied since the last call.
+    pub(crate) fn take_key_events(&mut self) -> Vec<(GroupId, KeyEvent)> {
+        self.key_events.replace(Vec::new()).unwrap_or_default()
     }
 
     /// Starts a call, and returns its ticket.
@@ -110,10 +115,13 @@ impl StoreCluster {
         2 * self.config.group.info_interval + LIVENESS_TIMEOUT
     }
 
-    /// Records that a snapshot has skipped entries at `id`. Nodes without a replica get the events of
-    /// an entry from its proposer. If `id` has led the group, they see a gap in its messages, as after
-    /// its crash, and a gap does not tell which subscribers it affects.
+    /// Records that a snapshot has skipped entries at `id`, which loses events only in a store that has
+    /// started on 0.6.0. There, nodes without a replica get the events of an entry from its proposer,
+    /// so they see a gap too if `id` has led the group.
     pub(super) fn record_skip(&mut self, group: GroupId, id: NodeId) {
+        if self.config.newest >= ClusterVersion::SEVENTH {
+            return;
+        }
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.skipped_at = Some(self.now);
         if node.led_groups.remove(&group) {

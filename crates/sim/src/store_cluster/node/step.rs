@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_commands::KeyEvent;
 use kontiki_driver::{Exit, Notice};
 use kontiki_raft::ElectionEvent;
 use kontiki_resp::Reply;
@@ -90,6 +91,8 @@ pub(in crate::store_cluster) enum NodeOutput {
         group: GroupId,
         is_migrating: bool,
     },
+    /// Entries with these messages and keyspace notifications were applied.
+    KeyEvents(Vec<(GroupId, KeyEvent)>),
     /// The leader of this term has started a batch of scripts, at this cluster version.
     ScriptsStarted(GroupId, Term, ClusterVersion),
     /// A background job has started that takes this long, which counts as a fault.

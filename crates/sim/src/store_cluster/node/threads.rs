@@ -205,6 +205,9 @@ impl Running {
             self.log.charge_states(|| self.stage.stage.engine().stored_bytes());
             self.outputs.push(NodeOutput::Installed { group, is_migrating });
         }
+        if !output.key_events.is_empty() {
+            self.outputs.push(NodeOutput::KeyEvents(output.key_events));
+        }
         for group in output.flushes {
             if self.persisting.insert(group) {
                 let time = self.draw_job_time(JobFrequency::Rare);
