@@ -17,6 +17,7 @@ mod large_values;
 mod later_commands;
 mod long_writes;
 mod maxmemory;
+mod message_delivery;
 mod mode;
 mod notifications;
 mod overload;
