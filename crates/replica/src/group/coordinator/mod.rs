@@ -242,14 +242,7 @@ impl Coordinator {
 impl Group {
     /// Starts the batches that are ready to run.
     pub(super) fn begin_batches(&mut self, node: &mut GroupContext<'_>) {
-        // Replicas validate an execution's reads, but not the cluster version and the log time that it
-        // has assumed. A restarted node can be elected before it has replayed an upgrade or a clock
-        // jump, and a follower can apply an upgrade before its leader.
-        let is_upgrading = self.state.cluster_version < ClusterVersion::NEWEST
-            && self.state.applied.index < self.leading.upgrade_index;
-        if (self.state.applied.term < self.term || is_upgrading)
-            && !injected(InjectedBug::ScriptAtOldVersion)
-        {
+        if !self.may_execute() {
             return;
         }
         if !std::mem::take(&mut self.leading.coordinator.may_start) || !self.is_leader() {
@@ -280,6 +273,18 @@ impl Group {
         for run in self.leading.coordinator.queue.take_declined(node.now) {
             self.fail_request(run, Failure::Overloaded, node);
         }
+    }
+
+    /// Returns whether the local state is recent enough for an execution.
+    ///
+    /// Replicas validate an execution's reads, but not the cluster version and the log time that it has
+    /// assumed. A restarted node can be elected before it has replayed an upgrade or a clock jump, and a
+    /// follower can apply an upgrade before its leader.
+    fn may_execute(&self) -> bool {
+        let is_upgrading = self.state.cluster_version < ClusterVersion::NEWEST
+            && self.state.applied.index < self.leading.upgrade_index;
+        self.state.applied.term >= self.term && !is_upgrading
+            || injected(InjectedBug::ScriptAtOldVersion)
     }
 
     fn new_batch(
@@ -389,6 +394,10 @@ impl Group {
     }
 
     fn execute(&mut self, mut batch: Batch, node: &mut GroupContext<'_>) {
+        // An upgrade may have been proposed while the batch waited for other groups.
+        if !self.may_execute() {
+            return self.abort(batch, Setback::Conflict, node);
+        }
         (batch.phase, batch.was_full) = (Phase::Executing, node.is_store_full);
         let time_class = match batch.lane {
             Lane::Slow => TimeClass::Slow,
