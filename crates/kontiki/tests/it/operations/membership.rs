@@ -116,7 +116,7 @@ fn replication_factor_changes_while_the_store_serves() {
     let (is_done, error) = cluster_command(&nodes, 1, &["remove-replica", "--node", "2"]);
     assert!(!is_done && error.contains("CONFIG SET replicas"), "{error}");
     fs::write(&file, "groups = 3\nreplicas = 3\n").expect("a file");
-    nodes.process(2).signal("HUP");
+    (1..=5).for_each(|id| nodes.process(id).signal("HUP"));
     nodes.await_voters(1, has_replicas(3));
     check_all_keys(&nodes, 2);
 }
