@@ -39,7 +39,7 @@ pub trait ViewSource {
     async fn release_barrier(&mut self, barrier: Resting) -> Result<bool, Error>;
 }
 
-/// Opens a view of every group in one epoch, and returns whether they hold only whole transactions.
+/// Opens a view of every group in one epoch, and returns whether they show the state of one instant.
 ///
 /// # Errors
 /// No node can open a view of some group, or the epoch keeps changing until `timeout`.
@@ -67,8 +67,7 @@ pub async fn open_consistent_views<S: ViewSource>(
             Err(Error::NotApplied { .. }) => may_lock = false,
             Ok(None) | Err(_) => may_lock = source.elapsed() < deadline,
         }
-        // Transactions get at least as long as they were paused. The last attempt starts at the
-        // deadline.
+        // Writers get at least as long as they were paused. The last attempt starts at the deadline.
         delay += RETRY_DELAY;
         if may_lock {
             let now = source.elapsed();

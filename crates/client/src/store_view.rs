@@ -17,8 +17,8 @@ use crate::replica_finder::{GroupView, ReplicaFinder, close, handles, keepalive_
 pub struct Views {
     /// The view of each group.
     pub groups: Vec<GroupView>,
-    /// Whether every cross-group transaction is either fully included or absent. False if the
-    /// snapshot barrier could not be established.
+    /// Whether the views show the state of one instant. False if the snapshot barrier could not be
+    /// established.
     pub are_whole: bool,
     keepalive: JoinHandle<()>,
 }
@@ -36,7 +36,7 @@ impl Views {
         Self { groups, are_whole, keepalive }
     }
 
-    /// Returns whether the views may split a cross-group transaction. Opening them again may help.
+    /// Returns whether the views may show the groups at different times. Opening them again may help.
     pub fn has_barrier_failed(&self) -> bool {
         !self.are_whole
     }
@@ -58,10 +58,9 @@ impl Drop for Views {
 
 impl Client {
     /// Opens a view of every group in the same configuration epoch, so that the views cover each
-    /// key exactly once, even during slot migrations. Each view reflects a log index that its group
-    /// reached after the call began. The views are not a point-in-time snapshot, but a snapshot
-    /// barrier pauses cross-group transactions for a few round trips, so that each is either fully
-    /// included or absent ([`Views::are_whole`]).
+    /// key exactly once, even during slot migrations. A snapshot barrier pauses all writes for a few
+    /// round trips, so that the views show the state of one instant during the call
+    /// ([`Views::are_whole`]).
     ///
     /// If slots migrate during the call or the barrier fails, all views are reopened, for up to
     /// [`Options::timeout`](crate::Options::timeout).

@@ -32,10 +32,11 @@ pub(crate) enum Requester {
     View,
     Leftovers,
     Record,
+    KeyspaceRead,
 }
 
 impl Requester {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Migration,
         Self::Topology,
         Self::Lifecycle,
@@ -43,6 +44,7 @@ impl Requester {
         Self::View,
         Self::Leftovers,
         Self::Record,
+        Self::KeyspaceRead,
     ];
 
     /// Returns the task that an answer is for, if any.

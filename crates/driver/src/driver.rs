@@ -29,6 +29,7 @@ use crate::startup::RecoveredReplicas;
 use crate::tasks::anti_entropy::AntiEntropy;
 use crate::tasks::barrier::Barriers;
 use crate::tasks::failover::Failover;
+use crate::tasks::keyspace_read::KeyspaceReads;
 use crate::tasks::leftovers::Leftovers;
 use crate::tasks::lifecycle::GroupLifecycle;
 use crate::tasks::migration::Migrations;
@@ -95,6 +96,7 @@ pub struct Driver {
     lifecycle: GroupLifecycle,
     state_recovery: StateRecovery,
     barriers: Barriers,
+    keyspace_reads: KeyspaceReads,
     leftovers: Leftovers,
     record_changes: RecordChanges,
     views: ViewCalls,
@@ -145,6 +147,7 @@ impl Driver {
             settings.has_failpoints,
         );
         let barriers = Barriers::new(settings.group.request_timeout);
+        let keyspace_reads = KeyspaceReads::new(settings.group.request_timeout);
         let mut core = Core::new(CoreSettings {
             me: settings.me,
             peers: settings.peers,
@@ -180,6 +183,7 @@ impl Driver {
             lifecycle: GroupLifecycle::new(replicas.claims),
             state_recovery: StateRecovery::new(replicas.lost, now),
             barriers,
+            keyspace_reads,
             leftovers: Leftovers::default(),
             record_changes: RecordChanges::default(),
             views: ViewCalls::default(),
@@ -321,6 +325,7 @@ impl Driver {
             self.shutdown.poll(context, self.sequenced_publishes > 0),
             self.topology.poll(context),
             self.barriers.poll(context),
+            self.keyspace_reads.poll(context),
             self.views.poll(context),
             self.record_changes.poll(context),
             self.throttle.poll(context),
@@ -371,6 +376,7 @@ impl Driver {
             }
             Requester::Lifecycle => self.lifecycle.on_answer(context, ticket, answer),
             Requester::Barrier => self.barriers.on_answer(context, ticket, answer),
+            Requester::KeyspaceRead => self.keyspace_reads.on_answer(context, ticket, answer),
             Requester::Leftovers => self.leftovers.on_answer(context, ticket, answer),
             Requester::Record => self.record_changes.on_answer(context, ticket, &answer),
             Requester::View => self.views.on_answer(context, ticket, answer),

@@ -18,6 +18,7 @@
 //! This crate is internal, and any release may change its interface.
 #![doc(hidden)]
 
+mod barrier_lock;
 mod clients;
 mod context;
 mod driver;

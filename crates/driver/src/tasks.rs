@@ -5,6 +5,7 @@
 pub(crate) mod anti_entropy;
 pub(crate) mod barrier;
 pub(crate) mod failover;
+pub(crate) mod keyspace_read;
 pub(crate) mod leftovers;
 pub(crate) mod lifecycle;
 pub(crate) mod migration;

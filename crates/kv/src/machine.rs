@@ -11,6 +11,7 @@ mod effects;
 mod evict;
 mod import;
 mod invariants;
+mod keyspace_read;
 mod offload;
 mod participant;
 mod progress;
@@ -357,6 +358,7 @@ impl<S: Store> Machine<S> {
         // At log time, no key is due, so the read never waits for a tick.
         let clock = if read.allows_stale() { self.log_time() } else { clock };
         match self.admit_read(read, clock) {
+            Ok(Read::Keyspace { slots, step }) => self.query_keyspace(slots, step, clock),
             Ok(read) => self.execute_read(read, clock),
             Err(rejection) => Ok(rejection),
         }
@@ -411,7 +413,9 @@ impl<S: Store> Machine<S> {
             view.expiry(key).is_some_and(|at| at <= view.now())
         };
         let locked = || {
-            let slot = self.state.locks.read_conflict(read, since, is_expired)?;
+            let locks = &self.state.locks;
+            let sample = || self.sample_conflict(read, since);
+            let slot = locks.read_conflict(read, since, is_expired, sample)?;
             Some(QueryAnswer::Closed { slot, slot_state: SlotState::Frozen })
         };
         let loading = || read.import_refusal(self.import_epoch()).map(QueryAnswer::Reply);
@@ -653,9 +657,11 @@ impl<S: Store> Machine<S> {
     }
 
     /// Returns whether an entry deletes its share of the expired keys. One without keys passes a
-    /// group-wide lock, and must not change the keyspace that the holder is reading.
+    /// group-wide lock, and must not change the keyspace that the holder is reading. Nor must any entry
+    /// under a snapshot barrier.
     fn expires_keys(&self, has_keys: impl FnOnce() -> bool) -> bool {
         self.sweep.next_due <= self.state.tables.log_time.0
+            && self.state.write_barrier().is_none()
             && (!self.state.rules().keyless_writes_skip_expiry() || has_keys())
     }
 

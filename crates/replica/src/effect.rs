@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::command::Read;
 use kontiki_commands::command::record::ClusterRecord;
+use kontiki_commands::command::txn::keyspace_read::KeyspaceQuery;
 use kontiki_commands::command::txn::legacy_v2::Unresolved;
 use kontiki_commands::table::CommandId;
 use kontiki_raft::{ElectionEvent, Entries, Role, SnapshotMeta, WriteBatch};
@@ -292,6 +293,13 @@ pub enum Effect {
     Record(Arc<ClusterRecord>),
     /// A peer has reported another version of the record, or other files.
     RecordReported,
+    /// Execute a query on the keys of all groups at one instant, and answer the caller.
+    ReadKeyspace {
+        /// The caller.
+        caller: Caller,
+        /// The query.
+        query: KeyspaceQuery,
+    },
     /// Copy the record to all groups, wait for the live peers to have it, and then answer the caller.
     SpreadRecord {
         /// The caller.

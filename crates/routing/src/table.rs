@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use kontiki_commands::command::SlotRanges;
 use kontiki_commands::command::{Parsed, Write, scripts};
 use kontiki_shard::Configuration;
 use kontiki_types::injection::{InjectedBug, injected};
@@ -144,6 +145,15 @@ impl RoutingTable {
         let owners: BTreeSet<GroupId> =
             configuration.runs().filter_map(|(.., owner)| owner).collect_btree();
         owners.into_iter().collect()
+    }
+
+    /// Returns the slots of each group of a sharded store. Unowned slots are listed under `None`.
+    pub fn slots_by_owner(&self) -> BTreeMap<Option<GroupId>, SlotRanges> {
+        let mut owners = BTreeMap::<_, SlotRanges>::new();
+        for (first, last, owner) in self.configuration.iter().flat_map(|known| known.runs()) {
+            owners.entry(owner).or_default().push((first, last));
+        }
+        owners
     }
 
     /// Returns the configuration's epoch, or 0 if the store is not sharded.

@@ -276,6 +276,10 @@ injected_bugs! {
         "A snapshot that the log overtakes during its installation is taken for a removal.";
     BarrierLapseUnnoticed "barrier-lapse-unnoticed"
         "The release of a snapshot barrier reports that it has held, although a lock has lapsed.";
+    BarrierAdmitsWrites "barrier-admits-writes"
+        "A snapshot barrier stops only cross-group transactions.";
+    KeyspaceReadByGroup "keyspace-read-by-group"
+        "`KEYS` and `DBSIZE` combine the states that the groups have at different times.";
     BroadcastWithoutRemoteGroups "bcast-without-remote-groups"
         "A `BCAST` client gets no invalidations for groups without a replica on its node.";
     SubscriberSkipped "subscriber-skipped"

@@ -137,6 +137,9 @@ rules! {
         unversioned_refresh,
     }
     SEVENTH {
+        /// A snapshot barrier stops all writes, evictions and deletions of expired keys, and no longer
+        /// excludes other barriers.
+        barrier_stops_writes,
         /// The group that owns the users' and the settings' keys derives the cluster record from them.
         cluster_record,
         /// A coordinator assigns the versions that a native transaction reports.

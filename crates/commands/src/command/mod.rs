@@ -65,6 +65,7 @@ use kontiki_types::{ClientId, Index, LogTime};
 use kontiki_values::{Kind, Reply, Rules};
 
 use txn::fetch::Fetch;
+use txn::keyspace_read::KeyspaceStep;
 use txn::legacy_v2::TxnStep;
 use txn::protocol::Step;
 
@@ -85,7 +86,7 @@ pub use numeric::text::{format_double, format_double_at, format_f64};
 pub use scripting::{functions, no_writes, scripts};
 pub use server::connection::wait_reply;
 pub use server::users;
-pub use slot_ranges::{SlotRanges, parse_ranges};
+pub use slot_ranges::{SlotRanges, parse_ranges, to_ranges};
 pub use table::{blocking, parse, parse_in};
 pub use types::{
     bit_fields, bits, geo, hashes, hyperloglog, lcs, lists, numbers, sets, sorted_sets, streams,
@@ -231,6 +232,14 @@ pub enum Read {
         pattern: Option<Bytes>,
         /// The maximum number of keys.
         limit: u64,
+    },
+    /// One group's part of an [atomic read of all keys](txn::keyspace_read), routed to the owner of
+    /// the first slot.
+    Keyspace {
+        /// Sorted, inclusive slot ranges.
+        slots: SlotRanges,
+        /// The request.
+        step: Box<KeyspaceStep>,
     },
     /// The read behind WATCH. Replies with an array of the keys' versions
     /// ([`Access::version`](crate::Access::version)).

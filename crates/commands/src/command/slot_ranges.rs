@@ -114,7 +114,8 @@ pub(crate) fn split_served(state: &dyn Access, slots: &[(Slot, Slot)]) -> (Vec<S
     (served, remaining)
 }
 
-pub(crate) fn to_ranges(slots: &[Slot]) -> SlotRanges {
+/// Returns the ranges of sorted slots.
+pub fn to_ranges(slots: &[Slot]) -> SlotRanges {
     let mut ranges = Vec::new();
     slots.iter().for_each(|slot| push(&mut ranges, *slot));
     ranges

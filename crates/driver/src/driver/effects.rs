@@ -66,6 +66,10 @@ impl Driver {
                 // The requests leave at the next flush.
                 self.wake_tasks();
             }
+            Effect::ReadKeyspace { caller, query } => {
+                self.keyspace_reads.push(caller, query);
+                self.wake_tasks();
+            }
             Effect::Changed { caller, result } => {
                 notices.push(Notice::Completed(caller.ticket, Completion::Changed(result)));
             }

@@ -1,29 +1,27 @@
-//! The snapshot barrier, which pauses cross-group transactions while a backup opens views of all
-//! groups.
+//! The snapshot barrier, which pauses all writes while a backup opens views of all groups.
 //!
-//! A barrier locks one key in each group ([`barrier_key`]), which keeps new transactions from
-//! preparing there, and waits for those that have prepared. Each lock is a lease, which its group
-//! releases after a second without renewal. The acquiring node renews the locks until any node
-//! releases them, or the pause reaches its limit. A lapsed lock is never recreated, so a barrier
-//! whose locks all exist has held without interruption.
+//! A barrier takes a [lock](BarrierLock) in each group, which stops new writes there, and waits for
+//! the transactions that have prepared. Each lock is a lease, which its group releases after a second
+//! without renewal. The acquiring node renews the locks until any node releases them, or a group or the
+//! client has been silent for too long. A lapsed lock is never recreated, so a barrier whose locks all
+//! exist has held without interruption.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kontiki_client::BARRIER_GROUPS_MAX;
-use kontiki_commands::TxnId;
-use kontiki_commands::command::txn::barrier::{BarrierStatus, barrier_key};
+use kontiki_commands::command::Read;
+use kontiki_commands::command::txn::barrier::BarrierStatus;
 use kontiki_commands::command::txn::encoding::decode_field;
-use kontiki_commands::command::txn::protocol::{Control, InDoubt, Txn};
-use kontiki_commands::command::{Read, Write};
+use kontiki_commands::command::txn::protocol::InDoubt;
 use kontiki_net::proto::{Resting, RestingGroup};
 use kontiki_net::{Failure, FailureCode};
-use kontiki_routing::{RETENTION_MILLIS, RequestBody, Response, SessionWrite, Target};
+use kontiki_routing::{RequestBody, Response, Target};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, GroupId, Instant};
 use kontiki_values::Reply;
 
+use crate::barrier_lock::{BarrierLock, SILENCE_MAX};
 use crate::context::{Context, Requester};
 use crate::output::{Completion, Notice};
 
@@ -32,18 +30,23 @@ const _: () = assert!(BARRIER_GROUPS_MAX >= kontiki_shard::GROUPS_MAX);
 /// The polling interval while a group's transactions drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The longest that a lock outlasts its last renewal: the lease, and the interval of the leader's
-/// scans for lapsed ones.
+/// The longest that a lock outlasts its last renewal: the lease, and a margin for its release.
 const EXPIRY: Duration = Duration::from_millis(1250);
 
 /// The interval between renewals, a quarter of the lease.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time that a client gets to open its views, as a multiple of the time that the locks took. Both
+/// grow with the number of groups and the latency between the nodes.
+const VIEW_TIME_FACTOR: u32 = 4;
 
 /// The barriers that this node holds or releases, by the ticket of their call.
 pub(crate) struct Barriers {
     pause_max: Duration,
     held: BTreeMap<u64, HeldBarrier>,
     releases: BTreeMap<u64, Release>,
+    /// The locks that were still in flight when their barrier was aborted. A release could overtake them.
+    abandoned: BTreeMap<LockId, BarrierLock>,
     requests: LockRequests,
 }
 
@@ -51,19 +54,15 @@ struct HeldBarrier {
     /// The reply to the call, until the barrier is established.
     reply: Option<Resting>,
     locks: Vec<HeldLock>,
+    /// The number of locks that are not [`LockPhase::Drained`].
+    undrained: usize,
+    since: Instant,
+    /// The time at which the barrier is released, unless it makes progress.
     deadline: Instant,
 }
 
-/// A barrier's lock in one group.
-#[derive(Clone)]
-struct GroupLock {
-    group: GroupId,
-    key: Bytes,
-    id: TxnId,
-}
-
 struct HeldLock {
-    lock: GroupLock,
+    lock: BarrierLock,
     phase: LockPhase,
     /// The time of the next renewal, which is the maximum while there is no lease to renew.
     renew_at: Instant,
@@ -71,7 +70,6 @@ struct HeldLock {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LockPhase {
-    Queued,
     Acquiring,
     /// The reads for transactions that hold locks are in flight. `is_busy` if one has found any.
     Checking {
@@ -84,7 +82,7 @@ enum LockPhase {
 }
 
 struct Release {
-    locks: Vec<GroupLock>,
+    locks: Vec<BarrierLock>,
     remaining: usize,
     /// Whether all locks so far were still held.
     result: Result<bool, Failure>,
@@ -111,8 +109,8 @@ struct LockRequests(BTreeMap<u64, (LockId, LockStep)>);
 
 impl Barriers {
     pub(crate) fn new(request_timeout: Duration) -> Self {
-        let (held, releases, requests) = Default::default();
-        Self { pause_max: pause_max(request_timeout), held, releases, requests }
+        let (held, releases, abandoned, requests) = Default::default();
+        Self { pause_max: pause_max(request_timeout), held, releases, abandoned, requests }
     }
 
     /// Starts to establish a barrier in all groups.
@@ -121,19 +119,26 @@ impl Barriers {
         if groups < 2 {
             return complete(context, call, Completion::BarrierAcquired(Ok(Resting::default())));
         }
-        let keys = context.routing.key_in_each_group(barrier_key).into_iter();
         let client = context.new_session();
-        let barrier = Resting {
+        let locks = BarrierLock::in_each_group(client, context);
+        let group =
+            |lock: &BarrierLock| RestingGroup { group: lock.group.0, key: lock.key.clone() };
+        let reply = Some(Resting {
             client_id: client.to_bytes().to_vec().into(),
-            groups: keys.map(|(group, key)| RestingGroup { group: group.0, key }).collect(),
+            groups: locks.iter().map(group).collect(),
             epoch: context.routing.epoch().0,
-        };
-        let queued = |lock| HeldLock { lock, phase: LockPhase::Queued, renew_at: Instant::MAX };
-        let locks = locks_of(client, &barrier).map(queued).collect();
-        let deadline = context.now + self.pause_max;
-        debug_assert!(!self.held.contains_key(&call), "call {call} acquires two barriers");
-        self.held.insert(call, HeldBarrier { reply: Some(barrier), locks, deadline });
-        self.lock_next_groups(context, call);
+        });
+        // No lock waits for another barrier, and a transaction that meets one aborts, so all groups can
+        // be locked at once.
+        for (position, lock) in locks.iter().enumerate() {
+            self.requests.send(context, (call, position), lock, LockStep::Acquire);
+        }
+        let held = |lock| HeldLock { lock, phase: LockPhase::Acquiring, renew_at: Instant::MAX };
+        let (undrained, locks) = (locks.len(), locks.into_iter().map(held).collect());
+        let (since, deadline) = (context.now, context.now + SILENCE_MAX.min(self.pause_max));
+        let previous =
+            self.held.insert(call, HeldBarrier { reply, locks, undrained, since, deadline });
+        debug_assert!(previous.is_none(), "call {call} acquires two barriers");
     }
 
     /// Starts to release a barrier, and to find out whether it has held in all groups until now.
@@ -145,7 +150,7 @@ impl Barriers {
             Ok(_) if barrier.groups.len() > BARRIER_GROUPS_MAX => Err(too_many_groups()),
             Ok(_) if barrier.groups.is_empty() => Ok(true),
             Ok(client) => {
-                let locks: Vec<GroupLock> = locks_of(client, barrier).collect();
+                let locks: Vec<BarrierLock> = locks_of(client, barrier).collect();
                 for (position, lock) in locks.iter().enumerate() {
                     self.requests.send(context, (call, position), lock, LockStep::Verify);
                 }
@@ -163,8 +168,7 @@ impl Barriers {
         let (now, mut deadline, mut expired) = (context.now, Instant::MAX, Vec::new());
         for (&call, barrier) in &mut self.held {
             if barrier.deadline <= now {
-                let message =
-                    "cannot pause cross-group transactions in all groups within request-timeout";
+                let message = "cannot pause the writes of all groups: one of them is too slow";
                 expired.push((call, Failure::may_retry(FailureCode::Conflict, message)));
                 continue;
             }
@@ -194,7 +198,9 @@ impl Barriers {
     pub(crate) fn on_answer(&mut self, context: &mut Context, ticket: u64, answer: Response) {
         let Some((id, step)) = self.requests.0.remove(&ticket) else { return };
         let reply = context.reply_of(answer);
-        if matches!(step, LockStep::Verify | LockStep::Release) {
+        if let Some(lock) = self.abandoned.remove(&id) {
+            self.requests.send(context, id, &lock, LockStep::Release);
+        } else if matches!(step, LockStep::Verify | LockStep::Release) {
             self.advance_release(context, id, step, reply);
         } else if let Err(failure) = self.advance_lock(context, id, step, reply) {
             self.abort(context, id.0, failure);
@@ -208,13 +214,16 @@ impl Barriers {
         step: LockStep,
         reply: Result<Reply, Failure>,
     ) -> Result<(), Failure> {
-        let Some(held) = self.held.get_mut(&call).and_then(|it| it.locks.get_mut(position)) else {
-            return Ok(());
-        };
+        let Some(barrier) = self.held.get_mut(&call) else { return Ok(()) };
+        let Some(held) = barrier.locks.get_mut(position) else { return Ok(()) };
+        let (now, limit) = (context.now, barrier.since + self.pause_max);
         let has_found_locks = match step {
             LockStep::Acquire => {
+                // Even after an error, the lock may exist.
+                held.phase = LockPhase::Draining(now);
                 reply?;
-                held.renew_at = context.now + RENEWAL_INTERVAL;
+                held.renew_at = now + RENEWAL_INTERVAL;
+                barrier.deadline = limit.min(now + SILENCE_MAX);
                 self.requests.check(context, (call, position), held);
                 return Ok(());
             }
@@ -229,42 +238,22 @@ impl Barriers {
             LockStep::ReadLocks => status(&reply?)?.has_older_locks,
             _ => has_prepared_txns(&reply?)?,
         };
-        if let LockPhase::Checking { reads, is_busy } = held.phase {
-            held.phase = match (reads - 1, is_busy || has_found_locks) {
-                (0, false) => LockPhase::Drained,
-                (0, true) => LockPhase::Draining(context.now + POLL_INTERVAL),
-                (reads, is_busy) => LockPhase::Checking { reads, is_busy },
-            };
-            self.lock_next_groups(context, call);
-        }
-        Ok(())
-    }
-
-    /// Takes the next locks once the earlier groups have drained, and replies once all have.
-    ///
-    /// The first group is locked alone, so that concurrent barriers queue there instead of
-    /// deadlocking. The others follow in parallel, since a transaction that meets a barrier aborts.
-    fn lock_next_groups(&mut self, context: &mut Context, call: u64) {
-        let Some(HeldBarrier { reply, locks, .. }) = self.held.get_mut(&call) else { return };
-        let drained = locks.iter().take_while(|held| held.phase == LockPhase::Drained).count();
-        let Some(next) = locks.get(drained) else {
-            if let Some(reply) = reply.take() {
-                debug_assert_eq!(
-                    reply.groups.len(),
-                    drained,
-                    "a barrier is established without a group"
-                );
+        let LockPhase::Checking { reads, is_busy } = held.phase else { return Ok(()) };
+        held.phase = match (reads - 1, is_busy || has_found_locks) {
+            (0, false) => LockPhase::Drained,
+            (0, true) => LockPhase::Draining(now + POLL_INTERVAL),
+            (reads, is_busy) => LockPhase::Checking { reads, is_busy },
+        };
+        if held.phase == LockPhase::Drained {
+            barrier.undrained -= 1;
+            let mut timeout = SILENCE_MAX;
+            if let Some(reply) = barrier.reply.take_if(|_| barrier.undrained == 0) {
+                timeout = timeout.max(now.since(barrier.since) * VIEW_TIME_FACTOR);
                 complete(context, call, Completion::BarrierAcquired(Ok(reply)));
             }
-            return;
-        };
-        if next.phase == LockPhase::Queued {
-            let count = if drained > 0 { locks.len() } else { 1 };
-            for (position, held) in locks.iter_mut().enumerate().skip(drained).take(count) {
-                held.phase = LockPhase::Acquiring;
-                self.requests.send(context, (call, position), &held.lock, LockStep::Acquire);
-            }
+            barrier.deadline = limit.min(now + timeout);
         }
+        Ok(())
     }
 
     /// Stops holding a barrier of which a lock has lapsed or was released. An established one is left
@@ -280,9 +269,11 @@ impl Barriers {
     /// Releases a barrier's locks, and fails its call unless that has completed.
     fn abort(&mut self, context: &mut Context, call: u64, failure: Failure) {
         let Some(barrier) = self.held.remove(&call) else { return };
-        let requested = barrier.locks.iter().take_while(|held| held.phase != LockPhase::Queued);
-        for (position, held) in requested.enumerate() {
-            self.requests.send(context, (call, position), &held.lock, LockStep::Release);
+        for (position, HeldLock { lock, phase, .. }) in barrier.locks.into_iter().enumerate() {
+            match phase {
+                LockPhase::Acquiring => drop(self.abandoned.insert((call, position), lock)),
+                _ => self.requests.send(context, (call, position), &lock, LockStep::Release),
+            }
         }
         if barrier.reply.is_some() {
             complete(context, call, Completion::BarrierAcquired(Err(failure)));
@@ -325,25 +316,13 @@ impl LockRequests {
         self.send(context, id, &held.lock, LockStep::ReadPrepared);
     }
 
-    fn send(&mut self, context: &mut Context, id: LockId, lock: &GroupLock, step: LockStep) {
-        let (slot, now) = (Slot::of(&lock.key), context.log_time());
-        // A control entry is the only request of its client in the group.
-        let propose = |client: ClientId, control: Control| {
-            let write = Write::from(control);
-            RequestBody::Write(SessionWrite::new(&write, client, lock.id.seq, Seq(1), slot, now))
-        };
+    fn send(&mut self, context: &mut Context, id: LockId, lock: &BarrierLock, step: LockStep) {
         let body = match step {
-            LockStep::Acquire => {
-                let deadline = LogTime(now.0.saturating_add(RETENTION_MILLIS));
-                let txn = Txn { id: lock.id, coordinator_slot: slot, deadline };
-                propose(lock.id.client, Control::AcquireBarrier(txn, lock.key.clone()))
-            }
+            LockStep::Acquire => lock.acquire(context),
             LockStep::ReadLocks | LockStep::Verify => RequestBody::Read(Read::Unresolved {}),
             LockStep::ReadPrepared => RequestBody::Read(Read::InDoubt {}),
-            LockStep::Renew(_) => propose(context.new_session(), Control::RenewBarrier(lock.id)),
-            LockStep::Release => {
-                propose(context.new_session(), Control::ReleaseBarrier(lock.id, lock.key.clone()))
-            }
+            LockStep::Renew(_) => lock.renew(context),
+            LockStep::Release => lock.release(context),
         };
         let ticket = context.next_number();
         self.0.insert(ticket, (id, step));
@@ -351,18 +330,15 @@ impl LockRequests {
     }
 }
 
-/// Returns how long a node holds a barrier. Even if it crashes at the end, the pause stays within
+/// Returns how long a node holds a barrier at most. Even if it crashes at the end, the pause stays within
 /// `request_timeout`, unless that is shorter than two leases.
 fn pause_max(request_timeout: Duration) -> Duration {
     request_timeout.saturating_sub(EXPIRY).max(request_timeout.min(EXPIRY))
 }
 
-fn locks_of(client: ClientId, barrier: &Resting) -> impl Iterator<Item = GroupLock> {
-    barrier.groups.iter().map(move |RestingGroup { group, key }| GroupLock {
-        group: GroupId(*group),
-        key: key.clone(),
-        id: TxnId { client, seq: Seq(u64::from(*group) + 1) },
-    })
+fn locks_of(client: ClientId, barrier: &Resting) -> impl Iterator<Item = BarrierLock> {
+    let groups = barrier.groups.iter();
+    groups.map(move |it| BarrierLock::new(client, GroupId(it.group), it.key.clone()))
 }
 
 fn status(reply: &Reply) -> Result<BarrierStatus, Failure> {

@@ -1,7 +1,7 @@
 //! A group's replicated locks, and the conflict checks of all entries and reads.
 //!
-//! Prepared transactions lock keys or the whole group. A snapshot barrier only keeps transactions
-//! from preparing. During an upgrade, transactions of the previous protocol hold locks as well.
+//! Prepared transactions lock keys or the whole group. A snapshot barrier stops all writes, but no
+//! reads. During an upgrade, transactions of the previous protocol hold locks as well.
 
 pub(crate) mod legacy_v2;
 pub(crate) mod prepared;
@@ -86,6 +86,12 @@ impl Locks {
         if write.unlocks_keys() {
             return None;
         }
+        if rules.barrier_stops_writes() {
+            let barrier = self.write_barrier(rules).filter(|_| may_change_keys(write));
+            let locked = barrier.or_else(|| self.prepared.write_conflict(write, rules));
+            return locked.or_else(|| self.legacy_v2.write_conflict(write, rules, None));
+        }
+        // Earlier barriers stop only transactions, and each other.
         let acquirer = match Control::of(write) {
             Some(Control::AcquireBarrier(txn, _)) => Some(txn.id),
             _ => None,
@@ -96,14 +102,23 @@ impl Locks {
         locked.or_else(|| self.legacy_v2.write_conflict(write, rules, barrier))
     }
 
+    /// Returns the slot of a snapshot barrier that stops all writes, if there is one.
+    #[inline]
+    pub(crate) fn write_barrier(&self, rules: Rules) -> Option<Slot> {
+        let barrier = self.barriers.first()?;
+        (rules.barrier_stops_writes() && !injected(InjectedBug::BarrierAdmitsWrites))
+            .then(|| Slot::of(&barrier.key))
+    }
+
     /// Returns the slot of a lock that `read` must wait for. See [`PreparedTable::read_conflict`].
     pub(crate) fn read_conflict(
         &self,
         read: &Read,
         since: Index,
         is_expired: impl Fn(&Bytes) -> bool,
+        without_keys: impl Fn() -> Option<Slot>,
     ) -> Option<Slot> {
-        let prepared = || self.prepared.read_conflict(read, since, is_expired);
+        let prepared = || self.prepared.read_conflict(read, since, is_expired, without_keys);
         let locked = self.legacy_v2.read_conflict(read).or_else(prepared);
         locked.filter(|_| !injected(InjectedBug::HeldKeysRead))
     }
@@ -181,4 +196,13 @@ impl Locks {
         let longest_ms = own.longest_ms.max(older.longest_ms);
         TxnCounts { decided: own.decided + older.decided, longest_ms, ..own }
     }
+}
+
+/// Returns whether a write is a client's that names keys or covers all of them. The steps of
+/// transactions and barriers have their own rules.
+#[cold]
+fn may_change_keys(write: &Write) -> bool {
+    let mut names_keys = false;
+    write.each_key(&mut |_| names_keys = true);
+    (names_keys || write.covers_keyspace()) && !write.is_bound_to_group()
 }

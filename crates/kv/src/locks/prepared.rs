@@ -144,19 +144,21 @@ impl PreparedTable {
     /// precede it. But then it must not find a key expired that the transaction has seen alive.
     /// Nor may a command also read a key outside that transaction, which a later write may have
     /// changed. The parts of a snapshot read may, since its second round would notice.
+    ///
+    /// `without_keys` decides for a read that names neither keys nor slots.
     pub(super) fn read_conflict(
         &self,
         read: &Read,
         since: Index,
         is_expired: impl Fn(&Bytes) -> bool,
+        without_keys: impl Fn() -> Option<Slot>,
     ) -> Option<Slot> {
         if self.participations.is_empty() {
             return None;
         }
         // A read of all keys could miss those of an acknowledged transaction.
         if let Some(slot) = read.start_slot() {
-            let mut earlier = self.all().filter(|held| held.index <= since);
-            return earlier.any(|held| !held.locks.is_empty()).then_some(slot);
+            return self.has_locks_since(since).then_some(slot);
         }
         let (mut locked, mut must_wait, mut first_holder) = (None, false, None);
         read.each_key(&mut |key| {
@@ -168,7 +170,14 @@ impl PreparedTable {
                 locked.get_or_insert_with(|| Slot::of(key));
             }
         });
-        locked.filter(|_| must_wait).or_else(|| self.read_pattern_conflict(read))
+        let locked =
+            if first_holder.is_some() { locked.filter(|_| must_wait) } else { without_keys() };
+        locked.or_else(|| self.read_pattern_conflict(read))
+    }
+
+    /// Returns whether a lock that was taken at or before `since` is still held.
+    pub(crate) fn has_locks_since(&self, since: Index) -> bool {
+        self.all().any(|held| held.index <= since && !held.locks.is_empty())
     }
 
     /// Returns the transaction that has locked `key`, if any.

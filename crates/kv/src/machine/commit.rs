@@ -93,6 +93,7 @@ impl<S: Store> Machine<S> {
         let writes = || effects.runs.iter().flat_map(|run| &run.commands);
         let (locks, rules) = (&self.state.locks, self.state.rules());
         let is_locked = keyspace.is_some() && locks.conflicts(&LockSet::Group)
+            || self.state.write_barrier().is_some() && writes().next().is_some()
             || reads.keys.iter().any(|(key, _)| locks.is_locked(key))
             || writes().any(|write| locks.write_conflict(write, rules).is_some());
         if is_locked

@@ -267,12 +267,13 @@ impl<S: Store> Machine<S> {
     }
 
     /// Applies an eviction entry. Skips victims whose slot is not served or has locked keys, and all
-    /// during a live import.
+    /// during a live import or under a snapshot barrier.
     pub(super) fn evict(&mut self, victims: &[(Bytes, u64)]) -> Result<(), MachineError> {
         let open = |key: &[u8]| {
             let slot = Slot::of(key);
             self.state.is_open(slot)
                 && !self.state.tables.import.is_following()
+                && self.state.write_barrier().is_none()
                 && self.state.locks.may_evict(key, slot)
         };
         let eligible: Vec<_> = victims.iter().filter(|(key, _)| open(key)).collect();

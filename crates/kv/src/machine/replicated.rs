@@ -84,7 +84,8 @@ impl ReplicatedState {
         }
         // A run ends before a key that it cannot access, and a retry needs only its record.
         if write.data::<WriteRun>().is_some() {
-            return first_closed(&**ownership, [slot]);
+            let barrier = || self.write_barrier().map(Closed::locked);
+            return first_closed(&**ownership, [slot]).or_else(barrier);
         }
         let mut slots: SmallVec<[Slot; 8]> = smallvec![slot];
         write.each_key(&mut |key| slots.push(Slot::of(key)));
@@ -102,6 +103,12 @@ impl ReplicatedState {
     /// Returns the slot of a lock that `write` must wait for, if any.
     pub(crate) fn lock_conflict(&self, write: &Write) -> Option<Closed> {
         self.locks.write_conflict(write, self.rules()).map(Closed::locked)
+    }
+
+    /// See [`Locks::write_barrier`].
+    #[inline]
+    pub(crate) fn write_barrier(&self) -> Option<Slot> {
+        self.locks.write_barrier(self.rules())
     }
 
     /// Returns whether a command's keys are served and unlocked.

@@ -208,7 +208,7 @@ fn participant_stores_completion_record() {
 }
 
 #[test]
-fn barrier_blocks_only_new_transactions() {
+fn barrier_before_version_7_blocks_only_new_transactions() {
     let mut group = Group::of(ImportingOwnership::open_machine(MemStore::new()));
     let prepare = |seq: u64, key: Bytes| {
         let (coordinator_slot, deadline) = (Slot::of(&key), LogTime(WINDOW));

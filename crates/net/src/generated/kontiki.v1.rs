@@ -1079,9 +1079,9 @@ pub mod kv_client {
         > {
             crate::unary::call(&mut self.inner, "/kontiki.v1.Kv/OpenView", request.into_request()).await
         }
-        /// Establishes a snapshot barrier: waits for all cross-group transactions to finish, and blocks
-        /// new ones until EndRest, or for up to request-timeout. Views opened under it contain each
-        /// transaction entirely or not at all.
+        /// Establishes a snapshot barrier: pauses all writes until EndRest, or for under a second
+        /// if the client or a group falls silent. Views opened under it show the state of one
+        /// instant.
         pub async fn rest(
             &mut self,
             request: impl tonic::IntoRequest<super::RestRequest>,
@@ -1282,9 +1282,9 @@ pub mod kv_server {
             tonic::Response<super::OpenViewResponse>,
             tonic::Status,
         >;
-        /// Establishes a snapshot barrier: waits for all cross-group transactions to finish, and blocks
-        /// new ones until EndRest, or for up to request-timeout. Views opened under it contain each
-        /// transaction entirely or not at all.
+        /// Establishes a snapshot barrier: pauses all writes until EndRest, or for under a second
+        /// if the client or a group falls silent. Views opened under it show the state of one
+        /// instant.
         async fn rest(
             &self,
             request: tonic::Request<super::RestRequest>,

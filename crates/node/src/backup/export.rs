@@ -13,7 +13,7 @@ const PAGE_BYTES: u32 = 1 << 20;
 pub struct RdbSummary {
     /// The number of keys in the file.
     pub keys: u64,
-    /// Whether no cross-group transaction is split; see [`Views::are_whole`].
+    /// Whether the file shows one instant; see [`Views::are_whole`].
     pub is_atomic: bool,
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kontiki_commands::command::Read;
 use kontiki_commands::command::record::{AwaitRecord, ClusterRecord};
 use kontiki_commands::command::settings::{SettingValues, SettingsChange};
+use kontiki_commands::command::txn::keyspace_read::KeyspaceQuery;
 use kontiki_commands::command::txn::resolved::AwaitInvalidations;
 use kontiki_routing::Caller;
 use kontiki_types::{ClusterVersion, NodeId};
@@ -70,6 +71,8 @@ impl Core {
             self.context.effects.push(Effect::SpreadRecord { caller });
         } else if read.data::<AwaitInvalidations>().is_some() {
             self.answer_after_invalidations(caller);
+        } else if let Some(query) = KeyspaceQuery::of(read) {
+            self.context.effects.push(Effect::ReadKeyspace { caller, query });
         } else {
             return false;
         }

@@ -4,12 +4,14 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::import::is_import;
 use kontiki_commands::command::run::WriteRun;
+use kontiki_commands::command::txn::keyspace_read::AdvanceTime;
 use kontiki_commands::command::txn::locks::{Footprint, LockSet};
-use kontiki_commands::command::txn::protocol::Step;
+use kontiki_commands::command::txn::protocol::{Control, Step};
 use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_raft::Reason;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, NodeId, Slot};
+use kontiki_values::Rules;
 
 use super::{Group, GroupContext};
 use crate::ownership::{is_chunk, is_freeze};
@@ -52,6 +54,12 @@ impl Group {
         if let Write::Txn { step } = write {
             return self.admit_step(*step, request, queued.proposal, node);
         }
+        if let Some(&AdvanceTime { to }) = write.data() {
+            return Admission::Propose(queued.proposal, Some(to));
+        }
+        if Control::of(&write).is_some_and(|control| self.track_barrier(&control, node)) {
+            return Admission::Propose(queued.proposal, None);
+        }
         // Only a gateway of the previous release names a predecessor.
         if request
             .predecessor()
@@ -71,6 +79,23 @@ impl Group {
             return Admission::Queued;
         }
         self.admit_write(queued, &request, write, node)
+    }
+
+    /// Mirrors a step of a snapshot barrier in the lock table, so that writes wait there instead of
+    /// failing in the log. Returns whether `control` is one.
+    fn track_barrier(&mut self, control: &Control, node: &GroupContext<'_>) -> bool {
+        let stops_writes = Rules::of(self.state.cluster_version).barrier_stops_writes()
+            && !injected(InjectedBug::BarrierAdmitsWrites);
+        let locks = &mut self.leading.locks;
+        match *control {
+            _ if !stops_writes => return false,
+            Control::AcquireBarrier(txn, _) => locks.logged_barrier(txn.id, node.now),
+            Control::RenewBarrier(id) => locks.renew_barrier(id, node.now),
+            // The waiters are woken at the next flush, after this entry.
+            Control::ReleaseBarrier(id, _) => locks.release(id),
+            _ => return false,
+        }
+        true
     }
 
     /// Admits a write that was held for a hand-off.

@@ -9,7 +9,7 @@
 //! lost, with the leader or its lease, costs a retry.
 //!
 //! Deadlock freedom: a request takes all its locks in a group at once, and a transaction requests
-//! them in group order. Prepares and commits never wait.
+//! them in group order. Prepares, commits and snapshot barriers never wait.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -54,6 +54,8 @@ enum HolderState {
     Granted(LogTime),
     /// The transaction's prepare or commit is in the log.
     Logged,
+    /// A snapshot barrier is in the log. It holds the whole group, beside any earlier holders.
+    Barrier,
 }
 
 #[derive(Debug)]
@@ -152,7 +154,7 @@ impl LockTable {
         let expires = now + LEASE;
         if let Some(holder) = self.holders.get_mut(&id) {
             match holder.state {
-                HolderState::Logged => return None,
+                HolderState::Logged | HolderState::Barrier => return None,
                 HolderState::Draining(..) | HolderState::Granted(_) => holder.expires = expires,
             }
             return if let HolderState::Granted(time) = holder.state { Some(time) } else { None };
@@ -186,6 +188,17 @@ impl LockTable {
     pub(crate) fn logged(&mut self, id: TxnId, locks: LockSet, now: Instant) {
         self.release(id);
         self.holders.insert(id, Holder { locks, expires: now + LEASE, state: HolderState::Logged });
+    }
+
+    /// Records that a snapshot barrier is in the log.
+    pub(crate) fn logged_barrier(&mut self, id: TxnId, now: Instant) {
+        let (locks, state) = (LockSet::Group, HolderState::Barrier);
+        self.holders.insert(id, Holder { locks, expires: now + LEASE, state });
+    }
+
+    /// Restarts the lease of a snapshot barrier, unless it has ended.
+    pub(crate) fn renew_barrier(&mut self, id: TxnId, now: Instant) {
+        self.holders.entry(id).and_modify(|holder| holder.expires = now + LEASE);
     }
 
     /// Releases a transaction's locks, or withdraws its request.
@@ -334,6 +347,20 @@ mod tests {
         assert_eq!(table.timestamp(&LockSet::Group, LogTime(9)), LogTime(9));
         table.logged(txn(1), LockSet::Group, NOW);
         assert!(!table.suspends_expiry());
+    }
+
+    #[test]
+    fn writes_wait_for_the_last_barrier() {
+        let mut table = LockTable::default();
+        table.logged_barrier(txn(1), NOW);
+        queue_write(&mut table, 1, keys(&["a"]));
+        table.logged_barrier(txn(2), NOW);
+        table.release(txn(1));
+        assert!(table.suspends_expiry() && !table.may_log(txn(3), &keys(&["b"]), true));
+        assert_eq!(wake(&mut table), (vec![], vec![]));
+        table.release(txn(2));
+        table.renew_barrier(txn(2), NOW);
+        assert_eq!(wake(&mut table), (vec![1], vec![]));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use kontiki_commands::command::txn::barrier::barrier_key;
 use kontiki_commands::command::txn::protocol::{Control, Txn};
 use kontiki_commands::command::{Parsed, Write};
 use kontiki_routing::{RequestBody, Response, SessionWrite, Target};
-use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, Seq, Slot};
+use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, NodeId, Seq, Slot};
 use kontiki_values::Reply;
 
 use crate::world::{World, client, get, session};
@@ -140,6 +140,24 @@ fn abandoned_barrier_delays_transactions_for_about_a_second() {
     assert_eq!(reply(&mut world, 1, ticket), both(1));
     let delay = world.now.since(start);
     assert!((1000..1500).contains(&delay.as_millis()), "{delay:?}");
+}
+
+#[test]
+fn plain_write_waits_for_a_barrier_outside_the_log() {
+    let mut world = world();
+    let id = acquire_barrier(&mut world);
+    let write = IncrBy { key: KEYS[1].into(), by: 1 }.into();
+    let write = session(client(1), 1, None, KEYS[1], &write, &world);
+    let applied = |world: &World| world.nodes[&NodeId(1)].machines[&GroupId(2)].applied().index;
+    let before = applied(&world);
+    let ticket = world.request(1, Target::Slot(slot(KEYS[1])), RequestBody::Write(write));
+    world.run(500);
+    assert!(world.take_answer(1, ticket).is_none(), "the write has passed the barrier");
+    assert_eq!(applied(&world), before);
+
+    let key = world.core(1).routing_table().key_in_each_group(barrier_key)[&GroupId(2)].clone();
+    control(&mut world, 2, Control::ReleaseBarrier(id, key));
+    assert_eq!(reply(&mut world, 1, ticket), Reply::Integer(1));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The commands that a group at cluster version 6 cannot execute, for the rolling upgrade to 7.
 //!
-//! Version 7 adds one encoding: a script or function call that carries its random [`Seed`].
+//! Version 7 adds a few internal writes, and script and function calls that carry a random [`Seed`].
 
 use kontiki_types::ClusterVersion;
 
@@ -9,6 +9,7 @@ use crate::command::scripting::functions::Fcall;
 use crate::command::scripting::scripts::{Eval, ExecScripts};
 use crate::command::scripting::seed::Seed;
 use crate::command::settings::ChangeSettings;
+use crate::command::txn::keyspace_read::AdvanceTime;
 use crate::command::{Parsed, Write};
 
 impl Parsed {
@@ -51,9 +52,10 @@ impl Write {
     /// Returns the cluster version that a group needs to admit the command. Slot ownership commands
     /// are opaque here, so only the ownership component knows their real requirement.
     pub fn min_cluster_version(&self) -> ClusterVersion {
-        let is_for_record =
-            self.data::<ChangeSettings>().is_some() || self.data::<CopyRecord>().is_some();
-        match is_for_record || self.has_call(|seed| seed.0.is_some()) {
+        let is_new = self.data::<ChangeSettings>().is_some()
+            || self.data::<CopyRecord>().is_some()
+            || self.data::<AdvanceTime>().is_some();
+        match is_new || self.has_call(|seed| seed.0.is_some()) {
             true => ClusterVersion::SEVENTH,
             false => ClusterVersion::SIXTH,
         }

@@ -137,7 +137,10 @@ impl Read {
             Self::GetWithVersion { key } => get_with_version(state, key),
             Self::Fetch { fetch, .. } => Reply::Bulk(encode_field(&fetch.execute(state))),
             Self::Waiting { read, .. } => read.execute(state),
-            Self::Ownership { .. } | Self::Unresolved {} | Self::InDoubt {} => not_sharded_error(),
+            Self::Ownership { .. }
+            | Self::Unresolved {}
+            | Self::InDoubt {}
+            | Self::Keyspace { .. } => not_sharded_error(),
         }
     }
 }

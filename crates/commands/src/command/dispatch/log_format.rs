@@ -9,6 +9,7 @@ use crate::command::settings::ChangeSettings;
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::table::tags;
 use crate::command::txn::barrier::RenewBarrier;
+use crate::command::txn::keyspace_read::AdvanceTime;
 use crate::command::txn::staged_write::StagedWrite;
 use crate::command::{Parsed, Read, Write};
 
@@ -25,7 +26,8 @@ const NATIVE_TRANSACTION_TAG: u8 = 21;
 const CLIENT_TAGS: [u8; 6] = [20, 21, 22, 23, 26, 150];
 
 /// The tags of the data commands that no client sends on their own.
-const INTERNAL_TAGS: [u8; 6] = [
+const INTERNAL_TAGS: [u8; 7] = [
+    AdvanceTime::ENCODING.tag,
     ChangeSettings::ENCODING.tag,
     CopyRecord::ENCODING.tag,
     StagePart::ENCODING.tag,
@@ -123,6 +125,7 @@ tagged!(Read, "read", {
     234 => Fetch { now, fetch }
     235 => Waiting { since, read }
     236 => WithValues { values, read }
+    237 => Keyspace { slots, step }
 } else Data tags::read_decoder);
 
 /// The encoding of a command nested in a transaction.

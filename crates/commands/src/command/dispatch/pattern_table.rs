@@ -37,6 +37,7 @@ use crate::command::server::users::{AllUsers, ChangeUser, DeleteUsers};
 use crate::command::settings::ChangeSettings;
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::txn::barrier::RenewBarrier;
+use crate::command::txn::keyspace_read::AdvanceTime;
 use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
 use crate::command::txn::resolved::{AwaitInvalidations, AwaitResolved};
@@ -131,7 +132,7 @@ static CLASSES: [[Class; 256]; 2] = classes! {
         KeepScript ScriptExists ScriptKill ScriptLoad ScriptText FunctionDelete FunctionDump
         FunctionFlush FunctionKill FunctionList FunctionLoad FunctionRestore FunctionStats
         KeepLibraries LibrariesOf RefusedCall AllUsers ChangeUser DeleteUsers
-        AwaitInvalidations AwaitRecord ChangeSettings CopyRecord
+        AdvanceTime AwaitInvalidations AwaitRecord ChangeSettings CopyRecord
         Assign AssignVersion AwaitResolved AwaitedKeys ImportFence ImportStep Publish RaiseImportEpoch
         RecordAccess RenewBarrier SetStagingLease StagePart StaleReadVersions StaleVersions WatchAbsent;
     per_argument:

@@ -15,6 +15,7 @@ use crate::command::import::{ImportAction, ImportStep};
 use crate::command::scripting::scripts::{ExecScripts, ScriptFlush};
 use crate::command::table::tags;
 use crate::command::txn::fetch::Fetch;
+use crate::command::txn::keyspace_read::KeyspaceStep;
 use crate::command::txn::protocol::Step;
 use crate::command::{Parsed, Read, Write, run};
 
@@ -320,6 +321,7 @@ impl Read {
             Self::Answer(_)
             | Self::CountSlots { .. }
             | Self::KeysOfSlots { .. }
+            | Self::Keyspace { .. }
             | Self::Unresolved {}
             | Self::InDoubt {}
             | Self::Fetch { .. }
@@ -340,9 +342,9 @@ impl Read {
         match self {
             Self::Data(command) => command.start_slot(),
             Self::InDatabase { read, .. } | Self::Waiting { read, .. } => read.start_slot(),
-            Self::CountSlots { slots } | Self::KeysOfSlots { slots, .. } => {
-                slots.first().map(|(first, _)| *first)
-            }
+            Self::CountSlots { slots }
+            | Self::KeysOfSlots { slots, .. }
+            | Self::Keyspace { slots, .. } => slots.first().map(|(first, _)| *first),
             _ => None,
         }
     }
@@ -383,6 +385,10 @@ impl Read {
             }
             Self::Versions { keys } => Cost::for_lookups(keys.len()).max(Cost::Value),
             Self::KeysOfSlots { .. } => Cost::Long,
+            Self::Keyspace { step, .. } => match &**step {
+                KeyspaceStep::Version { .. } => Cost::Value,
+                KeyspaceStep::Execute { query, .. } => query.over(Vec::new()).cost(),
+            },
             Self::Dated { reads, .. } => {
                 let cost = |read: &Parsed| match read {
                     Parsed::Read(read) => read.cost(),

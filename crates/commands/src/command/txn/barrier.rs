@@ -1,4 +1,4 @@
-//! The snapshot barrier: a lock on a reserved key that keeps transactions from preparing in a group.
+//! The snapshot barrier: a lock on a reserved key that stops the writes of a group.
 
 use bytes::Bytes;
 use kontiki_types::LogTime;

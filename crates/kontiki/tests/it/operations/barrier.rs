@@ -88,7 +88,7 @@ fn backup_through_each_of_five_nodes_is_whole() {
 
 #[test]
 #[ignore = "slow"]
-fn barrier_outlasts_its_lease_but_not_the_request_timeout() {
+fn barrier_stops_plain_writes_until_its_client_is_silent() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(3, &dir, 3, &[("KONTIKI_REQUEST_TIMEOUT", "4s")]);
     let mut redis = cluster.client(0);
@@ -100,12 +100,11 @@ fn barrier_outlasts_its_lease_but_not_the_request_timeout() {
         };
         let (mut owner, mut other) = (connect(0).await, connect(1).await);
         let barrier = owner.rest(RestRequest {}).await.expect("a barrier").into_inner();
-        tokio::time::sleep(Duration::from_millis(1500)).await;
         assert!(other.end_rest(barrier).await.expect("a reply").into_inner().lasted);
 
-        // Nobody ends this one, and yet the transaction does not time out.
+        // Nobody ends this one. The write waits for its end, but does not time out.
         let barrier = owner.rest(RestRequest {}).await.expect("a barrier").into_inner();
-        increment_all(&mut redis);
+        assert_eq!(redis.text(&["SET", "plain", "v"]), "OK");
         assert!(!other.end_rest(barrier).await.expect("a reply").into_inner().lasted);
     });
 }

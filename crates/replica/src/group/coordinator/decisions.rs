@@ -260,7 +260,12 @@ impl Group {
         for barrier in status.barriers {
             self.leading.coordinator.decisions.rescan(node.now);
             let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
-            if Duration::from_millis(now.0.saturating_sub(barrier.since.0)) >= DOUBT_AFTER {
+            let age = Duration::from_millis(now.0.saturating_sub(barrier.since.0));
+            if let Some(left) = DOUBT_AFTER.checked_sub(age).filter(|left| !left.is_zero()) {
+                // All writes wait for the barrier, so it must not outlast its lease.
+                let decisions = &mut self.leading.coordinator.decisions;
+                decisions.scan_at = Some(decisions.scan_at().min(node.now + left));
+            } else {
                 let write = Write::from(Control::ReleaseBarrier(barrier.txn.id, barrier.key));
                 self.send_write(
                     self.id,

@@ -13,9 +13,9 @@ pub(crate) mod waiters;
 
 use kontiki_commands::command::Parsed;
 use kontiki_commands::command::scripts::{self, Missing};
-use kontiki_routing::{Failure, Request, RequestBody, Response, Target};
+use kontiki_routing::{FIRST_GROUP, Failure, Request, RequestBody, Response, RoutingTable, Target};
 use kontiki_types::{Instant, Seq};
-use kontiki_values::Reply;
+use kontiki_values::{Reply, Rules};
 
 use crate::connection::reply::errors::{error, into_reply};
 use crate::host::Host;
@@ -26,6 +26,14 @@ use snapshot_read::SnapshotRead;
 
 /// The tickets reserved for an operation that may send more than one request.
 pub(crate) const OPERATION_TICKETS: u64 = 1 << 20;
+
+/// The target of the reads that the gateway's event loop answers itself.
+pub(crate) const GATEWAY: Target = Target::Replica(FIRST_GROUP);
+
+/// Returns whether the [`GATEWAY`] can read the keys of all groups at one instant.
+pub(crate) fn has_atomic_keyspace_reads(routing: &RoutingTable) -> bool {
+    Rules::of(routing.cluster_version()).barrier_stops_writes()
+}
 
 /// Everything that an operation needs to send requests.
 pub(crate) struct OperationContext<'a> {

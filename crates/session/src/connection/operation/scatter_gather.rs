@@ -1,8 +1,9 @@
 //! Scatter-gather execution of commands that span groups.
 //!
-//! A command that need not be atomic is split into parts. `MGET`, `EXISTS`, `TOUCH`, `DEL` and
-//! `UNLINK` are split by slot. Whole-keyspace commands are split by group: each part's answer lists
-//! the slots that the group did not serve, and those are requested again (rule "many slots").
+//! A command that need not be atomic is split into parts. Under `cross-slot = "refuse"`, `MGET`,
+//! `EXISTS`, `TOUCH`, `DEL` and `UNLINK` are split by slot. `SCAN`, and a cluster client's commands on
+//! the whole keyspace, are split by group: each part's answer lists the slots that the group did not
+//! serve, and those are requested again (rule "many slots").
 //!
 //! Each part of a write has its own sequence number. The command is linearizable per key, but not
 //! atomic as a whole.
@@ -24,7 +25,7 @@ use kontiki_values::Reply;
 
 use super::coordinated::SCRIPT_SEARCH_GROUPS_MAX;
 use super::validator::split_keys;
-use super::{Operation, OperationContext, Progress};
+use super::{GATEWAY, Operation, OperationContext, Progress, has_atomic_keyspace_reads};
 use crate::connection::reply::errors::error;
 use crate::connection::reply::size::limit_size;
 
@@ -52,8 +53,8 @@ enum Merge {
     /// `SCRIPT` subcommands: the groups' combined reply. A script exists if all groups have it, or
     /// any group if `one_will_do`.
     Scripts { found: Option<Reply>, any_suffices: bool },
-    /// `RANDOMKEY`: the key from the first non-empty group. `next` holds the groups left to try.
-    Random { choice: u64, next: VecDeque<GroupId>, found: Option<Reply> },
+    /// `RANDOMKEY`: the key from the first non-empty group. `next` holds the targets left to try.
+    Random { choice: u64, next: VecDeque<Target>, found: Option<Reply> },
     /// `SCAN`, which continues while it has found too few keys.
     Scan(Scan),
 }
@@ -237,12 +238,12 @@ impl ScatterGather {
         if let Some(index) = groups.iter().position(|group| Some(*group) == first) {
             groups.rotate_left(index);
         }
-        let first = groups.pop_front();
-        let requests = first.map(|group| {
-            let read = RandomKey { choice: remix(choice) }.into();
-            (read, Target::Group(group), Vec::new())
-        });
-        let merge = Merge::Random { choice: remix(choice), next: groups, found: None };
+        let mut next: VecDeque<Target> = groups.into_iter().map(Target::Group).collect();
+        // A key that moves between groups can evade them all. Only an atomic read proves that none exists.
+        next.extend((node.is_none() && has_atomic_keyspace_reads(routing)).then_some(GATEWAY));
+        let read = RandomKey { choice: remix(choice) };
+        let requests = next.pop_front().map(|to| (read.into(), to, Vec::new()));
+        let merge = Merge::Random { choice: remix(choice), next, found: None };
         Self::new(merge, false, requests.into_iter().collect())
     }
 
@@ -387,7 +388,7 @@ impl Merge {
             }
             (Self::Random { choice, next, .. }, Reply::Nil) => {
                 let read = RandomKey { choice: *choice }.into();
-                Ok(next.pop_front().map(|group| (read, Target::Group(group))))
+                Ok(next.pop_front().map(|to| (read, to)))
             }
             (Self::Scan(scan), Reply::Array(parts)) => scan.merge_reply(parts, routing),
             (Self::Scripts { found, any_suffices: one_will_do }, reply) => {
@@ -582,15 +583,8 @@ fn slots_by_group(
     routing: &RoutingTable,
     only: Option<NodeId>,
 ) -> BTreeMap<Option<GroupId>, SlotRanges> {
-    let mut groups: BTreeMap<Option<GroupId>, SlotRanges> = BTreeMap::new();
-    for (first, last, owner) in
-        routing.configuration.iter().flat_map(|configuration| configuration.runs())
-    {
-        let leader = owner.and_then(|group| routing.leader(group));
-        if only.is_none_or(|node| leader == Some(node)) {
-            groups.entry(owner).or_default().push((first, last));
-        }
-    }
+    let mut groups = routing.slots_by_owner();
+    groups.retain(|owner, _| only.is_none() || owner.and_then(|it| routing.leader(it)) == only);
     groups
 }
 

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use kontiki_commands::command::functions::libraries_of;
 use kontiki_commands::command::keyspace::SwapDb;
 use kontiki_commands::command::scripts::{self, ExecScripts};
-use kontiki_commands::command::{Parsed, Read, Spread, Write};
+use kontiki_commands::command::txn::keyspace_read::KeyspaceQuery;
+use kontiki_commands::command::{Parsed, Read, Write};
 use kontiki_routing::{FIRST_GROUP, RoutingTable, Target};
 use kontiki_types::{NodeId, Slot};
 use kontiki_values::Reply;
@@ -19,7 +20,9 @@ use crate::connection::cluster::CROSS_SLOT;
 use crate::connection::operation::coordinated::CoordinatedTxn;
 use crate::connection::operation::scatter_gather::ScatterGather;
 use crate::connection::operation::snapshot_read::SnapshotRead;
-use crate::connection::operation::{Operation, OperationContext, Progress};
+use crate::connection::operation::{
+    GATEWAY, Operation, OperationContext, Progress, has_atomic_keyspace_reads,
+};
 use crate::connection::reply::errors::error;
 use coordinator::Participants;
 
@@ -109,14 +112,30 @@ impl RequestPlanner<'_> {
                 command => Plan::SingleGroup(command, Target::Slot(slot)),
             };
         }
-        let fits = self.keys_fit_in_entry(&command);
-        if !spans || !fits && matches!(command.spread(), Spread::BySlot { .. }) {
-            return self.scatter(command);
+        if !spans {
+            return self.without_keys(command);
         }
-        let is_small_read = fits && matches!(command, Parsed::Read(_));
-        match is_small_read.then(|| SnapshotRead::for_command(&command, routing)).flatten() {
+        let is_read = matches!(command, Parsed::Read(_));
+        match is_read.then(|| SnapshotRead::for_command(&command, routing)).flatten() {
             Some(snapshot) => Plan::SnapshotRead(Box::new(snapshot)),
             None => self.coordinate(CoordinatedTxn::from_command(command, routing)),
+        }
+    }
+
+    /// Plans a command that names no key, in a sharded store.
+    fn without_keys(&self, command: Parsed) -> Plan {
+        let query = match &command {
+            Parsed::Read(read) if self.node.is_none() => KeyspaceQuery::of(read),
+            _ => None,
+        };
+        match query {
+            Some(_) if self.may_span && !has_atomic_keyspace_reads(self.routing) => {
+                self.coordinate(CoordinatedTxn::with_dynamic_keys(command, self.routing))
+            }
+            Some(query) if !query.is_sample() && has_atomic_keyspace_reads(self.routing) => {
+                ask_gateway(command)
+            }
+            _ => self.scatter(command),
         }
     }
 
@@ -221,17 +240,9 @@ impl RequestPlanner<'_> {
         matches!(command, Parsed::Write(write) if write.covers_keyspace())
             && (self.node.is_none() || command.data::<SwapDb>().is_some())
     }
-
-    /// Returns whether a command's keys leave room in an entry for its read set and locks.
-    fn keys_fit_in_entry(&self, command: &Parsed) -> bool {
-        const KEY_OVERHEAD_BYTES: usize = 16;
-        let mut bytes = 0;
-        command.each_key(&mut |key| bytes += key.len() + KEY_OVERHEAD_BYTES);
-        bytes <= self.entry_bytes / 4
-    }
 }
 
-/// Returns the plan of a read that the gateway's core answers itself.
+/// Returns the plan of a read that the gateway answers itself.
 pub(crate) fn ask_gateway(read: Parsed) -> Plan {
-    Plan::SingleGroup(read, Target::Replica(kontiki_routing::FIRST_GROUP))
+    Plan::SingleGroup(read, GATEWAY)
 }

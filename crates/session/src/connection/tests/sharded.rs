@@ -380,7 +380,9 @@ fn queued_command_gets_moved() {
 
 #[test]
 fn dbsize_retries_migrated_slots() {
-    let mut client = plain_client();
+    let routing_table = Arc::new(routing_table([1, 1, 1]));
+    let mut client = Client::with(FakeHost { routing_table, ..FakeHost::default() });
+    client.connection = client.connection.on_cluster_port();
     client.send("DBSIZE");
     let requests = client.take_requests();
     let count = |text: &str| Parsed::Read(Read::CountSlots { slots: ranges(text) });
@@ -405,14 +407,8 @@ fn dbsize_retries_migrated_slots() {
 }
 
 #[test]
-fn keys_and_flushall_go_to_every_group() {
+fn flushall_goes_to_every_group() {
     let mut client = splitting_client();
-    client.send("KEYS x*");
-    for (index, (ticket, _, parsed)) in client.take_requests().into_iter().enumerate() {
-        assert!(matches!(parsed, Parsed::Read(Read::KeysOfSlots { limit: u64::MAX, .. })));
-        client.answer(ticket, part_reply(Reply::Array(vec![bulk(&format!("x{index}"))]), ""));
-    }
-    assert_eq!(client.output(), "*3\r\n$2\r\nx0\r\n$2\r\nx1\r\n$2\r\nx2\r\n");
     client.send("FLUSHALL");
     let requests = client.take_requests();
     assert_eq!(requests.len(), 3);
@@ -505,6 +501,20 @@ fn randomkey_skips_empty_groups() {
     assert_eq!(client.output(), "$1\r\nk\r\n");
     // The host's random number is 4, a slot of group 1.
     assert_eq!(targets, [1, 2, 3].map(|group| Target::Group(GroupId(group))));
+}
+
+#[test]
+fn gateway_confirms_that_randomkey_finds_nothing() {
+    let mut client = plain_client();
+    client.send("RANDOMKEY");
+    for _ in 0..3 {
+        let (ticket, ..) = client.single_request();
+        client.answer(ticket, Reply::Nil);
+    }
+    let (ticket, to, _) = client.single_request();
+    assert_eq!(to, operation::GATEWAY);
+    client.answer(ticket, Reply::Nil);
+    assert_eq!(client.output(), "$-1\r\n");
 }
 
 #[test]
@@ -603,7 +613,7 @@ fn unowned_slots_wait_for_an_owner() {
     routing_table.configuration = Some(Arc::new(controller.configuration().clone()));
     let mut client =
         Client::with(FakeHost { routing_table: Arc::new(routing_table), ..FakeHost::default() });
-    client.send("DBSIZE");
+    client.send("SCAN 0");
     assert_eq!(client.single_request().1, Target::Slot(slot(0)), "it waits for an owner");
     client.fail(0, Failure::Unavailable);
     client.output();

@@ -18,6 +18,7 @@ use crate::command::settings::{ChangeSettings, Setting, SettingsChange};
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::txn::barrier::RenewBarrier;
 use crate::command::txn::fetch::Fetch;
+use crate::command::txn::keyspace_read::{AdvanceTime, KeyspaceQuery, KeyspaceStep};
 use crate::command::txn::legacy_v2::{Decision, RequestId, TxnStep};
 use crate::command::txn::locks::LockSet;
 use crate::command::txn::protocol::{Payload, Step, Txn};
@@ -432,6 +433,9 @@ fn coordinator_requests() -> Vec<Parsed> {
         ImportFence { epoch: 300 }.into(),
         RaiseImportEpoch { epoch: 300 }.into(),
         RenewBarrier { id: txn.id }.into(),
+        AdvanceTime { to: now }.into(),
+        keyspace_read(KeyspaceStep::Version { is_paused: true }),
+        keyspace_read(KeyspaceStep::Execute { version: 300, at: now, query: query("KEYS a*") }),
         ChangeSettings::new(SettingsChange::Set([(Setting::Replicas, 5)].into())).into(),
         CopyRecord { record: Default::default(), slots: Vec::new() }.into(),
         StagedWrite { id: txn.id, command: Payload { staged: 2, tail: key.clone() }, frees: true }
@@ -463,6 +467,16 @@ fn coordinator_requests() -> Vec<Parsed> {
             .into(),
     ]);
     requests
+}
+
+fn keyspace_read(step: KeyspaceStep) -> Parsed {
+    let slots = vec![(Slot::default(), Slot::LAST)];
+    Parsed::Read(Read::Keyspace { slots, step: Box::new(step) })
+}
+
+fn query(line: &str) -> KeyspaceQuery {
+    let Parsed::Read(read) = parse_line(line) else { panic!("{line} is a read") };
+    KeyspaceQuery::of(&read).unwrap()
 }
 
 fn txn_steps() -> impl Iterator<Item = Parsed> {

@@ -28,6 +28,7 @@ fn strategy(request: &str, routing: &RoutingTable, may_span: bool) -> &'static s
     };
     match plan {
         Plan::Reply(_) => "refused",
+        Plan::SingleGroup(_, operation::GATEWAY) => "gateway",
         Plan::SingleGroup(..) => "single",
         Plan::SnapshotRead(_) => "snapshot",
         Plan::Scatter(_) => "scatter",
@@ -46,9 +47,9 @@ fn strategy_follows_request_and_setting() {
         ("SUNION a b", ["snapshot", "refused"]),
         ("DEL a b", ["single", "scatter"]),
         ("MSET a 1 b 2", ["single", "refused"]),
-        // Four keys do not fit into an entry of this planner.
-        ("DEL a b c d", ["scatter", "scatter"]),
-        ("SUNION a b c d", ["coordinated", "refused"]),
+        // The keys take more than a quarter of an entry of this planner.
+        ("DEL a b c d", ["single", "scatter"]),
+        ("MGET a b c d", ["snapshot", "scatter"]),
         ("SORT a BY w*", ["coordinated", "single"]),
         ("SORT a BY {a}*", ["coordinated", "single"]),
         ("SORT a GET {a}* STORE {a}b", ["coordinated", "single"]),
@@ -56,7 +57,10 @@ fn strategy_follows_request_and_setting() {
         ("SORT a BY nosort GET #", ["single", "single"]),
         ("FCALL f 1 a", ["coordinated", "coordinated"]),
         ("FCALL f 2 a b", ["coordinated", "refused"]),
-        ("DBSIZE", ["scatter", "scatter"]),
+        ("DBSIZE", ["gateway", "gateway"]),
+        ("KEYS *", ["gateway", "gateway"]),
+        ("RANDOMKEY", ["scatter", "scatter"]),
+        ("SCAN 0", ["scatter", "scatter"]),
         ("FLUSHALL", ["coordinated", "scatter"]),
         ("SCRIPT FLUSH", ["coordinated", "scatter"]),
         ("SWAPDB 0 1", ["coordinated", "refused"]),
