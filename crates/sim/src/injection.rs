@@ -79,7 +79,9 @@ impl Scenario {
             DigestIgnored => Self::named("mr-random", mapreduce_cluster::random),
             ForgottenJobDeleted => Self::named("mr-short-jobs", mapreduce_cluster::short_jobs),
             LateRevocation => Self::named("oracle", oracle::run_for(bug)),
-            BarrierLapseUnnoticed => swarm_with!(is_sharded),
+            BarrierLapseUnnoticed | BarrierAdmitsWrites | KeyspaceReadByGroup => {
+                swarm_with!(is_sharded)
+            }
             ReplicaDeletesItself | ScriptAtOldVersion => {
                 Self::named("operations-churn", operations::churn::run)
             }

@@ -1,11 +1,11 @@
-//! Backups beside cross-group transactions. One that reports success holds whole transactions, and
-//! every write that was acknowledged before it began.
+//! Backups beside writers. One that reports success shows a state that existed after it began: it holds
+//! whole transactions, and no write without those that were acknowledged before that write was sent.
 //!
-//! Each transaction increments all counters. A backup runs the native client's own protocol, as a
-//! future that each tick polls.
+//! Each transaction increments all counters. Another client takes numbered steps, one at a time, each a
+//! plain write of one bit. A backup runs the native client's own protocol, as a future that each tick polls.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -26,6 +26,8 @@ use crate::random::Random;
 use crate::store_cluster::StoreCluster;
 
 const COUNTERS: [&str; 4] = ["backup:a", "backup:b", "backup:c", "backup:d"];
+/// The bitmaps in which the steps are recorded in turn.
+const STEP_KEYS: [&str; 4] = ["step:a", "step:b", "step:c", "step:d"];
 const TIMEOUT: Duration = Duration::from_secs(4);
 const STALL_MAX: Duration = Duration::from_secs(3);
 
@@ -35,18 +37,26 @@ type Views = Result<(Vec<GroupView>, bool), Error>;
 pub(super) struct BackupClients {
     pub(super) may_stall: bool,
     writer: Link<()>,
-    /// The highest value that a transaction has returned.
-    acknowledged: i64,
+    stepper: Link<()>,
+    acknowledged: Acknowledged,
     running: Option<RunningBackup>,
     /// Whether a backup has succeeded since the store became quiet.
     has_final_backup: bool,
 }
 
+#[derive(Clone, Copy, Default)]
+struct Acknowledged {
+    /// The highest value that a transaction has returned.
+    counter: i64,
+    /// The number of completed steps.
+    steps: usize,
+}
+
 struct RunningBackup {
     future: Pin<Box<dyn Future<Output = Views>>>,
     waiting: Rc<Waiting>,
-    /// The highest acknowledged value at the start.
-    acknowledged: i64,
+    /// The acknowledged writes at the start.
+    acknowledged: Acknowledged,
 }
 
 /// The future's access to the cluster: the condition that it waits for, and the time.
@@ -69,13 +79,14 @@ impl BackupClients {
             if let LinkEvent::Reply((), Reply::Array(values)) = event
                 && let Some(&Reply::Integer(value)) = values.first()
             {
-                self.acknowledged = self.acknowledged.max(value);
+                self.acknowledged.counter = self.acknowledged.counter.max(value);
             }
         }
         if self.writer.is_idle() && turn.is_due(150) && self.writer.ensure_connected(turn) {
             let [a, b, c, d] = COUNTERS.map(|key| ["INCR", key]);
             self.writer.send(turn, (), &[&["MULTI"], &a, &b, &c, &d, &["EXEC"]]);
         }
+        self.step(turn);
         if self.running.is_none() && (turn.is_due(25) || !turn.is_active && !self.has_final_backup)
         {
             let (waiting, may_stall) = (Rc::<Waiting>::default(), self.may_stall && turn.is_active);
@@ -93,7 +104,23 @@ impl BackupClients {
         self.running = None;
         let Ok((views, true)) = result else { return Ok(()) };
         self.has_final_backup = !turn.is_active;
-        check_backup(views, acknowledged)
+        let rows = read_views(views)?;
+        check_counters(&rows, acknowledged.counter)?;
+        check_steps(&rows, acknowledged.steps)
+    }
+
+    /// Takes the next step while a backup runs. A step that has failed is repeated.
+    fn step(&mut self, turn: &mut Turn<'_>) {
+        for event in self.stepper.receive(turn) {
+            let is_done = matches!(event, LinkEvent::Reply((), Reply::Integer(_)));
+            self.acknowledged.steps += usize::from(is_done);
+        }
+        let is_due = self.running.is_some() && turn.is_active;
+        if is_due && self.stepper.is_idle() && self.stepper.ensure_connected(turn) {
+            let (step, keys) = (self.acknowledged.steps, STEP_KEYS.len());
+            let (key, bit) = (STEP_KEYS[step % keys], (step / keys).to_string());
+            self.stepper.send(turn, (), &[&["SETBIT", key, &bit, "1"]]);
+        }
     }
 
     pub(super) fn check_settled(&self) -> Checked {
@@ -103,26 +130,54 @@ impl BackupClients {
     }
 }
 
-fn check_backup(views: Vec<GroupView>, acknowledged: i64) -> Checked {
-    let mut counters: BTreeMap<Bytes, Vec<i64>> = BTreeMap::new();
+/// Returns the keys of the counters and the steps, each with its value.
+fn read_views(views: Vec<GroupView>) -> Result<Vec<(Bytes, Bytes)>, Violation> {
+    let unreadable =
+        |error: kontiki_kv::MachineError| Violation::new("A view is readable", error.to_string());
+    let mut rows = Vec::new();
     for GroupView { view, .. } in views {
-        let unreadable = |error: kontiki_kv::MachineError| {
-            Violation::new("A view is readable", error.to_string())
-        };
-        let (keys, mut after) = ((view.open)().map_err(unreadable)?, None::<Bytes>);
-        loop {
-            let page = keys
-                .page(b"backup:", (0, u64::MAX), after.as_deref(), u64::MAX, false)
-                .map_err(unreadable)?;
-            for row in page.rows {
-                let value = str::from_utf8(&row.value).ok().and_then(|text| text.parse().ok());
-                counters.entry(row.key).or_default().push(value.unwrap_or(-1));
-            }
-            after = page.last;
-            if after.is_none() {
-                break;
+        let keys = (view.open)().map_err(unreadable)?;
+        for prefix in ["backup:", "step:"] {
+            let mut after = None::<Bytes>;
+            loop {
+                let page = keys
+                    .page(prefix.as_bytes(), (0, u64::MAX), after.as_deref(), u64::MAX, false)
+                    .map_err(unreadable)?;
+                rows.extend(page.rows.into_iter().map(|row| (row.key, row.value)));
+                after = page.last;
+                if after.is_none() {
+                    break;
+                }
             }
         }
+    }
+    Ok(rows)
+}
+
+fn check_steps(rows: &[(Bytes, Bytes)], acknowledged: usize) -> Checked {
+    let mut steps = BTreeSet::new();
+    for (key, bitmap) in rows {
+        let Some(first) = STEP_KEYS.iter().position(|name| key == name) else { continue };
+        let bits = (0..8 * bitmap.len()).filter(|bit| bitmap[bit / 8] & 0x80 >> (bit % 8) != 0);
+        steps.extend(bits.map(|bit| first + bit * STEP_KEYS.len()));
+    }
+    let missing = (0..steps.len()).find(|step| !steps.contains(step));
+    if let Some((missing, last)) = missing.zip(steps.last()) {
+        let message = format!("it has step {last}, but not step {missing}");
+        return Err(Violation::new("A backup shows one instant", message));
+    }
+    if steps.len() < acknowledged {
+        let message = format!("it has {} steps, but {acknowledged} preceded it", steps.len());
+        return Err(Violation::new("A backup holds every acknowledged write", message));
+    }
+    Ok(())
+}
+
+fn check_counters(rows: &[(Bytes, Bytes)], acknowledged: i64) -> Checked {
+    let mut counters: BTreeMap<&Bytes, Vec<i64>> = BTreeMap::new();
+    for (key, value) in rows.iter().filter(|(key, _)| key.starts_with(b"backup:")) {
+        let value = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
+        counters.entry(key).or_default().push(value.unwrap_or(-1));
     }
     let values: Vec<i64> = counters.values().flatten().copied().collect();
     let value = values.first().copied().unwrap_or(0);

@@ -1,9 +1,10 @@
 //! Clients that check the guarantees which a history of requests and replies cannot show: those of
-//! pub/sub, client-side caches, Sentinel, backups, rights and settings. A scenario runs them beside its
-//! own workload.
+//! pub/sub, client-side caches, Sentinel, backups, `KEYS`, rights and settings. A scenario runs them
+//! beside its own workload.
 
 mod backup;
 mod caching;
+mod keyspace;
 mod link;
 mod pubsub;
 mod rights;
@@ -19,6 +20,7 @@ use crate::random::Random;
 use crate::store_cluster::StoreCluster;
 use backup::BackupClients;
 use caching::CachingClients;
+use keyspace::KeyspaceClients;
 use link::Turn;
 use pubsub::PubSubClients;
 use rights::RightsClients;
@@ -35,6 +37,7 @@ pub(crate) struct GuaranteeClients {
     caching: Option<CachingClients>,
     sentinel: Option<SentinelClients>,
     backup: Option<BackupClients>,
+    keyspace: Option<KeyspaceClients>,
     rights: Option<RightsClients>,
     settings: Option<SettingsClient>,
     random: Random,
@@ -49,6 +52,7 @@ impl GuaranteeClients {
             caching: random.chance(permille).then(CachingClients::default),
             sentinel: random.chance(permille).then(SentinelClients::default),
             backup: random.chance(permille).then(BackupClients::default),
+            keyspace: random.chance(permille).then(KeyspaceClients::default),
             rights: random.chance(permille).then(RightsClients::default),
             settings: (random.chance(permille) && !cluster.has_maxmemory()).then(Default::default),
             random,
@@ -78,6 +82,7 @@ impl GuaranteeClients {
             && self.caching.is_none()
             && self.sentinel.is_none()
             && self.backup.is_none()
+            && self.keyspace.is_none()
             && self.rights.is_none()
             && self.settings.is_none()
     }
@@ -90,6 +95,7 @@ impl GuaranteeClients {
         self.sentinel.iter_mut().try_for_each(|clients| clients.tick(turn))?;
         self.rights.iter_mut().try_for_each(|clients| clients.tick(turn))?;
         self.settings.iter_mut().for_each(|client| client.tick(turn));
+        self.keyspace.iter_mut().try_for_each(|clients| clients.tick(turn))?;
         self.backup.iter_mut().try_for_each(|clients| clients.tick(turn))
     }
 
@@ -104,13 +110,14 @@ impl GuaranteeClients {
         self.caching.iter().try_for_each(CachingClients::check_settled)?;
         self.sentinel.iter().try_for_each(SentinelClients::check_settled)?;
         self.settings.iter().try_for_each(|client| client.check_settled(cluster))?;
+        self.keyspace.iter().try_for_each(KeyspaceClients::check_settled)?;
         self.backup.iter().try_for_each(BackupClients::check_settled)
     }
 
     /// Ends all clients. Their connections stay open, but idle.
     pub(crate) fn finish(&mut self) {
         (self.pubsub, self.caching, self.sentinel, self.backup) = (None, None, None, None);
-        (self.rights, self.settings) = (None, None);
+        (self.keyspace, self.rights, self.settings) = (None, None, None);
     }
 
     /// Checks that each Sentinel client was served in the last `time`.

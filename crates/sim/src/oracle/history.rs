@@ -186,15 +186,10 @@ impl History {
             if is_optional {
                 operation.returned = Instant::MAX;
             }
-            match &unit.commands[..] {
-                [command]
-                    if self.may_be_sharded
-                        && unit.container == Container::Plain
-                        && is_weak_read(command) =>
-                {
-                    self.record_weak_read(command, &operation);
-                }
-                _ => self.operations.push(operation),
+            // A `SCAN` visits one group after another, and its cursors depend on their number.
+            let is_scan = unit.container == Container::Plain && unit.commands[0].name() == "SCAN";
+            if !(self.may_be_sharded && is_scan) {
+                self.operations.push(operation);
             }
             if !is_optional {
                 let keys = self.keyspace.slot_mates(declared);
@@ -219,33 +214,6 @@ impl History {
             is_blocked_attempt: false,
         });
     }
-
-    /// Records `KEYS` as an independent read of each key, since groups are read at different times.
-    fn record_weak_read(&mut self, command: &Command, operation: &Operation) {
-        let ("KEYS", Outcome::Replies(replies)) = (command.name(), &operation.outcome) else {
-            return;
-        };
-        for (key, name) in self.keyspace.names().iter().enumerate() {
-            let reply = match &replies[0] {
-                Reply::Array(listed) => {
-                    let name = Reply::Bulk(name.clone().into());
-                    Reply::Integer(listed.iter().filter(|item| **item == name).count() as i64)
-                }
-                other => other.clone(),
-            };
-            self.operations.push(Operation {
-                action: Action::Run(Unit::plain(Command::new(&["EXISTS", name]))),
-                outcome: Outcome::Replies(vec![reply]),
-                keys: 1 << key,
-                ..operation.clone()
-            });
-        }
-    }
-}
-
-/// Returns whether a plain command reads the whole keyspace, which is atomic only in one group.
-fn is_weak_read(command: &Command) -> bool {
-    command.spans_keyspace() && !command.may_write()
 }
 
 /// Returns the outcome of a unit, or `None` if it had no effect and returned no data.

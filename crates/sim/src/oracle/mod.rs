@@ -15,7 +15,7 @@
 //!
 //! The oracle observes only requests and replies, so it does not depend on the commit protocol.
 //!
-//! Not covered: pub/sub, keyspace notifications, and the results of plain `DBSIZE`, `SCAN` and `RANDOMKEY`.
+//! Not covered: pub/sub, keyspace notifications, and a plain `SCAN` of a sharded store.
 
 mod backend;
 mod episode;
