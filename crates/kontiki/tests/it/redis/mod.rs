@@ -20,6 +20,7 @@ mod maxmemory;
 mod message_delivery;
 mod mode;
 mod notifications;
+mod one_instant;
 mod overload;
 mod pipelines;
 mod probes;
