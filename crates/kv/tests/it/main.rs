@@ -1,6 +1,7 @@
 //! Black-box tests of the state machine: one module per guarantee, and differential tests against
 //! Redis.
 
+mod barrier;
 mod budgets;
 mod commands;
 mod contradictions;
