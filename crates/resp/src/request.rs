@@ -146,6 +146,18 @@ impl RequestParser {
         }
     }
 
+    /// Estimates the size of the incomplete request in `buffer`, assuming that the arguments to come
+    /// are like those so far. It is exact within the last argument. The client controls it too.
+    pub fn expected_bytes(&self, buffer: &[u8]) -> usize {
+        let (known, to_come) = match self.state {
+            ParserState::Header { missing } => (self.spans.len(), missing),
+            ParserState::Body { missing, .. } => (self.spans.len() + 1, missing.saturating_sub(1)),
+            ParserState::Start | ParserState::Failed(_) => (0, 0),
+        };
+        let bytes = buffer.len() + self.bytes_missing(buffer);
+        bytes.saturating_add((bytes / known.max(1)).saturating_mul(to_come))
+    }
+
     /// Parses the next request from the front of `buffer`, and replaces the contents of `args` with
     /// its arguments.
     pub fn parse(&mut self, buffer: &mut BytesMut, args: &mut Vec<Bytes>) -> RequestParse {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use super::memory_pool::{MemoryPool, Need, Purpose};
+use super::memory_pool::{MemoryPool, Need, PURPOSES, Purpose, QUEUES, SizeClass};
 
 /// A connection in the pool's queue.
 #[derive(Clone, Default)]
@@ -13,7 +13,7 @@ pub(crate) struct Waiter(Arc<WaiterState>);
 
 #[derive(Default)]
 struct WaiterState {
-    /// A bit for each [class](Need::class) in which it was refused, and has not been woken since.
+    /// A bit for each [queue](Need::queue) in which it was refused, and has not been woken since.
     asleep: AtomicU8,
     woken: Notify,
 }
@@ -50,7 +50,7 @@ impl ClientMemory {
         let result = change(&mut pool);
         self.allowance.store(pool.allowance(), Relaxed);
         for (Waiter(waiter), need) in pool.admissible() {
-            let bit = 1 << need.class();
+            let bit = 1 << need.queue();
             if waiter.asleep.fetch_and(!bit, Relaxed) & bit != 0 {
                 waiter.woken.notify_one();
             }
@@ -64,8 +64,8 @@ impl ClientMemory {
 pub(crate) struct Account {
     pub(crate) memory: Arc<ClientMemory>,
     /// The bytes charged, by purpose.
-    charged: [AtomicUsize; 3],
-    /// A bit for each [class](Need::class) in which the connection is queued.
+    charged: [AtomicUsize; PURPOSES],
+    /// A bit for each [queue](Need::queue) that has the connection.
     queued: AtomicU8,
     waiter: Waiter,
 }
@@ -77,7 +77,7 @@ impl Account {
 
     #[inline]
     pub(crate) fn charged(&self, purpose: Purpose) -> usize {
-        self.charged[purpose as usize].load(Relaxed)
+        self.charged[purpose.index()].load(Relaxed)
     }
 
     /// Sets a charge, without admission.
@@ -89,7 +89,7 @@ impl Account {
     }
 
     fn charge(&self, pool: &mut MemoryPool<Waiter>, purpose: Purpose, bytes: usize) {
-        pool.charge(purpose, self.charged[purpose as usize].swap(bytes, Relaxed), bytes);
+        pool.charge(purpose, self.charged[purpose.index()].swap(bytes, Relaxed), bytes);
     }
 
     /// Sets a charge if `need` is admitted now. Returns whether it is.
@@ -103,7 +103,7 @@ impl Account {
     /// Requests admission, and on success sets a charge in the same step. Otherwise the connection
     /// awaits [`Account::woken`] and asks again, or withdraws.
     pub(crate) fn acquire(&self, need: Need, charge: Option<(Purpose, usize)>) -> bool {
-        let bit = 1 << need.class();
+        let bit = 1 << need.queue();
         self.memory.update(|pool| {
             let is_admitted = pool.request(&self.waiter, need);
             if !is_admitted {
@@ -119,17 +119,17 @@ impl Account {
         })
     }
 
-    /// Leaves the queue of `need`'s class, or ends a turn.
+    /// Leaves the queue of `need`, or ends a turn.
     #[inline]
     pub(crate) fn withdraw(&self, need: Need) {
-        self.withdraw_class(need.class());
+        self.leave(need.queue());
     }
 
     #[inline]
-    fn withdraw_class(&self, class: usize) {
-        if self.queued.load(Relaxed) & 1 << class != 0 {
-            self.queued.fetch_and(!(1 << class), Relaxed);
-            self.memory.update(|pool| pool.withdraw(&self.waiter, class));
+    fn leave(&self, queue: usize) {
+        if self.queued.load(Relaxed) & 1 << queue != 0 {
+            self.queued.fetch_and(!(1 << queue), Relaxed);
+            self.memory.update(|pool| pool.withdraw(&self.waiter, queue));
         }
     }
 
@@ -147,8 +147,9 @@ impl Account {
 
 impl Drop for Account {
     fn drop(&mut self) {
-        (0..4).for_each(|class| self.withdraw_class(class));
-        for purpose in [Purpose::Input, Purpose::Answers, Purpose::Output] {
+        (0..QUEUES).for_each(|queue| self.leave(queue));
+        let input = SizeClass::ALL.map(Purpose::Input);
+        for purpose in input.into_iter().chain([Purpose::Answers, Purpose::Output]) {
             self.set(purpose, 0);
         }
     }

@@ -216,3 +216,15 @@ fn fragmentation_does_not_change_the_result() {
         assert_eq!(bytewise, whole);
     }
 }
+
+#[test]
+fn expected_size_counts_the_arguments_to_come() {
+    let expected = |input: &str| {
+        let (mut parser, mut buffer) = (RequestParser::default(), BytesMut::from(input));
+        assert_eq!(parser.parse(&mut buffer, &mut Vec::new()), RequestParse::Incomplete);
+        parser.expected_bytes(&buffer)
+    };
+    assert_eq!(expected("*2\r\n$4\r\nECHO\r\n$1000\r\nxx"), 21 + 1002);
+    assert_eq!(expected("*100\r\n$4\r\nMSET\r\n"), 100 * 16);
+    assert_eq!(expected("PIN"), 3);
+}

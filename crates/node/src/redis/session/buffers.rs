@@ -1,7 +1,7 @@
 //! The growth and trimming of a session's buffers.
 
 use super::{READ_BYTES, Session};
-use crate::clients::memory_pool::STEP_BYTES;
+use crate::clients::memory_pool::{SMALL_BYTES, STEP_BYTES};
 
 /// The maximum number of arguments for which a connection keeps space between requests.
 const ARGS_CAPACITY_MAX: usize = 1024;
@@ -12,15 +12,22 @@ impl Session {
     #[inline]
     pub(super) fn reserve_input(&mut self) {
         if self.is_input_full() {
-            let missing = self.parser.bytes_missing(&self.input);
-            self.input.reserve(missing.clamp(READ_BYTES, STEP_BYTES));
+            self.input.reserve(self.read_bytes().max(READ_BYTES));
         }
     }
 
     #[inline]
     pub(super) fn is_input_full(&self) -> bool {
-        let missing = self.parser.bytes_missing(&self.input);
-        self.input.capacity() - self.input.len() < missing.clamp(READ_BYTES / 2, STEP_BYTES)
+        self.input.capacity() - self.input.len() < self.read_bytes().max(READ_BYTES / 2)
+    }
+
+    /// Returns the part of the current argument that the next read should get. An announced length
+    /// takes no memory beyond what is free or admitted.
+    #[inline]
+    fn read_bytes(&self) -> usize {
+        let free = SMALL_BYTES.saturating_sub(self.input.len());
+        let limit = if free > 0 { free } else { STEP_BYTES };
+        self.parser.bytes_missing(&self.input).min(limit)
     }
 
     /// Frees large buffers that have drained, and schedules a trim of all others.

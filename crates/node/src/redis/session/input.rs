@@ -1,4 +1,6 @@
-//! The admission of large requests, which are charged from their first bytes until they are answered.
+//! The admission of large requests, which are charged until they are answered.
+//!
+//! The first [`SMALL_BYTES`] of a request are free, so a client that has sent little holds nothing.
 
 use std::collections::VecDeque;
 
@@ -7,7 +9,9 @@ use tracing::warn;
 
 use super::Session;
 use crate::clients::memory::Account;
-use crate::clients::memory_pool::{AwaitedProgress, Need, Purpose, SMALL_BYTES, STEP_BYTES};
+use crate::clients::memory_pool::{
+    AwaitedProgress, InputBytes, Need, Purpose, SMALL_BYTES, STEP_BYTES, SizeClass,
+};
 use crate::runtime::clock;
 
 /// A connection's large requests.
@@ -18,6 +22,10 @@ pub(super) struct InputCharge {
     /// The sizes of the requests that may be unanswered, oldest first.
     unanswered: VecDeque<usize>,
     unanswered_bytes: usize,
+    /// The class of the last admission, to which all of these bytes are charged.
+    class: SizeClass,
+    /// The refused request for admission, which is in the pool's queue.
+    queued: Option<Need>,
     /// The time since which the node has awaited the client's input.
     awaited_since: Option<Instant>,
     /// The time at which the input buffer last grew by a step, and its length then.
@@ -32,7 +40,48 @@ impl InputCharge {
             self.unanswered.push_back(bytes);
             (self.admitted, self.awaited_since) = (0, None);
             self.unanswered_bytes += bytes;
-            account.set(Purpose::Input, self.unanswered_bytes);
+            account.set(Purpose::Input(self.class), self.unanswered_bytes);
+        }
+    }
+
+    /// Releases the requests before the last `unanswered`, and what was admitted beyond `needed`.
+    fn release(&mut self, unanswered: usize, needed: usize, account: &Account) {
+        let answered = self.unanswered.len().saturating_sub(unanswered);
+        self.unanswered_bytes -= self.unanswered.drain(..answered).sum::<usize>();
+        self.admitted = self.admitted.min(needed);
+        account.set(Purpose::Input(self.class), self.unanswered_bytes + self.admitted);
+        if self.is_idle() {
+            self.class = SizeClass::Short;
+        }
+    }
+
+    /// Asks for `needed` bytes of a request of about `expected`. Returns whether they are admitted.
+    /// Only a connection that `waits` joins the pool's queue.
+    fn grow(&mut self, needed: usize, expected: usize, waits: bool, account: &Account) -> bool {
+        let class = SizeClass::of(self.unanswered_bytes + expected);
+        let wanted = InputBytes { class, bytes: self.unanswered_bytes + needed };
+        let held = InputBytes { class: self.class, bytes: if waits { self.admitted } else { 0 } };
+        let need = Need::Input { held, wanted };
+        if !waits || self.queued.is_some_and(|queued| queued.queue() != need.queue()) {
+            self.withdraw(account);
+        }
+        let is_admitted = match waits {
+            true => account.acquire(need, Some((Purpose::Input(class), wanted.bytes))),
+            false => account.try_acquire(need, Purpose::Input(class), wanted.bytes),
+        };
+        self.queued = (waits && !is_admitted).then_some(need);
+        if is_admitted {
+            if class != self.class {
+                account.set(Purpose::Input(self.class), 0);
+            }
+            (self.admitted, self.class) = (needed, class);
+        }
+        is_admitted
+    }
+
+    fn withdraw(&mut self, account: &Account) {
+        if let Some(need) = self.queued.take() {
+            account.withdraw(need);
         }
     }
 
@@ -50,17 +99,22 @@ impl Session {
     pub(super) fn admit_input(&mut self) -> Option<bool> {
         let buffered = self.input.len();
         let is_large = buffered + self.parser.bytes_missing(&self.input) >= SMALL_BYTES;
-        // A buffer grows by doubling, so it may take twice its length.
-        let needed = if is_large { buffered + buffered.max(STEP_BYTES) } else { 0 };
+        let expected = self.parser.expected_bytes(&self.input);
         let is_blocked = self.connection.is_blocked();
         let wants_input = (is_blocked || self.can_accept() && !self.connection.is_backlog_full())
             && !self.is_at_eof;
 
         let (charge, account) = (&mut self.input_charge, &self.outbox.account);
-        let answered = charge.unanswered.len().saturating_sub(self.connection.unanswered());
-        charge.unanswered_bytes -= charge.unanswered.drain(..answered).sum::<usize>();
-        charge.admitted = charge.admitted.min(needed);
-        account.set(Purpose::Input, charge.unanswered_bytes + charge.admitted);
+        // A pipeline must not pass the pool by consisting of requests that are nearly free.
+        let is_free = buffered < SMALL_BYTES && (!is_large || charge.unanswered.is_empty());
+        // A buffer grows by doubling, so it may take twice its length.
+        let step = buffered + buffered.max(STEP_BYTES);
+        let needed = match SizeClass::of(expected) {
+            _ if is_free => 0,
+            SizeClass::Short | SizeClass::Medium => step.min(expected),
+            SizeClass::Large => step,
+        };
+        charge.release(self.connection.unanswered(), needed, account);
         if is_large
             && !self.connection.is_authenticated()
             && !account.memory.pool().admits_anonymous()
@@ -69,24 +123,14 @@ impl Session {
         }
 
         let grows = wants_input && charge.admitted < needed;
-        if !grows || is_blocked {
-            account.withdraw(Need::Input(0));
-        }
-        let total = charge.unanswered_bytes + needed;
-        let is_admitted = grows
-            && match is_blocked {
-                // Such input is not freed by finishing it, so it gets no priority.
-                true => {
-                    buffered < self.node.local.settings.output_bytes_max / 2
-                        && account.try_acquire(Need::Input(0), Purpose::Input, total)
-                }
-                false => {
-                    account.acquire(Need::Input(charge.admitted), Some((Purpose::Input, total)))
-                }
-            };
-        if is_admitted {
-            charge.admitted = needed;
-        }
+        // A blocked connection's input is not freed by finishing it, so it does not queue.
+        let may_grow = !is_blocked || buffered < self.node.local.settings.output_bytes_max / 2;
+        let is_admitted = if grows && may_grow {
+            charge.grow(needed, expected, !is_blocked, account)
+        } else {
+            charge.withdraw(account);
+            false
+        };
         // A disconnect is visible only after all earlier input. A blocked connection that stopped
         // reading could therefore pop an element for a client that is gone.
         let reads = wants_input && (!grows || is_admitted || is_blocked && buffered <= STEP_BYTES);
@@ -123,9 +167,11 @@ impl Session {
         }
         let silent_since = self.active_at.max(*charge.awaited_since.get_or_insert(now));
         let pool = self.outbox.account.memory.pool();
+        // A blocked client need not send anything.
+        let owes_step = !self.connection.is_blocked() || buffered > STEP_BYTES;
+        let step = AwaitedProgress::InputStep(charge.admitted.saturating_sub(charge.step.1));
         pool.is_stalled(AwaitedProgress::Input, now.since(silent_since))
-            || buffered > STEP_BYTES
-                && pool.is_stalled(AwaitedProgress::InputStep, now.since(charge.step.0))
+            || owes_step && pool.is_stalled(step, now.since(charge.step.0))
     }
 
     fn unblock_for_input(&mut self) {
