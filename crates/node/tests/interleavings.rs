@@ -53,14 +53,14 @@ fn granted(mut reservation: Reservation) -> Reservation {
 fn semaphore_grants_in_fifo_order() {
     loom::model(|| {
         let pool = Pool::new(10);
-        let [mut first, second, third] = [8, 5, 1].map(|amount| request(&pool, amount));
+        let [first, excess, second, third] = [5, 3, 5, 1].map(|amount| request(&pool, amount));
         // There is enough capacity for the third, but another request is ahead.
         assert!(second.is_pending() && third.is_pending());
-        first.shrink(5);
+        drop(excess);
         let second = granted(second);
-        assert_eq!((first.amount(), second.amount()), (5, 5));
+        assert!(first.is_held() && second.is_held());
         thread::spawn(move || drop(first));
-        assert_eq!(granted(third).amount(), 1);
+        assert!(granted(third).is_held());
     });
 }
 
@@ -80,9 +80,9 @@ fn oversized_request_is_granted_alone() {
 fn cancelled_request_does_not_block_the_queue() {
     loom::model(|| {
         let pool = Pool::new(10);
-        let [_held, mut large] = [5, 10].map(|amount| request(&pool, amount));
-        thread::spawn(move || large.cancel());
-        assert_eq!(granted(request(&pool, 1)).amount(), 1);
+        let [_held, large] = [5, 10].map(|amount| request(&pool, amount));
+        thread::spawn(move || drop(large));
+        assert!(granted(request(&pool, 1)).is_held());
     });
 }
 
@@ -94,6 +94,6 @@ fn racing_grant_and_cancellation_leak_nothing() {
         let threads = reservations.map(|reservation| thread::spawn(move || drop(reservation)));
         pool.set_limit(20);
         threads.into_iter().for_each(|thread| thread.join().unwrap());
-        assert_eq!(request(&pool, 20).amount(), 20);
+        assert!(request(&pool, 20).is_held());
     });
 }

@@ -1,223 +1,331 @@
 //! Congestion control for writes: bounds the bytes in flight at a node by pausing socket reads.
 //!
-//! Each connection has a small private allowance, so small requests never wait behind large ones.
-//! Anything beyond it is taken from a node-wide pool. A connection that needs more than the pool
-//! has is queued, and its client sees only TCP backpressure. A fast writer thus cannot fill a
-//! downstream queue, where requests would be rejected or frames dropped.
+//! Each connection has a small private allowance, so small requests never wait. Anything beyond it
+//! needs room in the node's *window*. A connection that finds none is queued, and its client sees
+//! only TCP backpressure. A fast writer thus cannot fill a downstream queue, where requests would be
+//! rejected or frames dropped.
 //!
-//! Cluster throughput depends on disks, networks and other tenants, so the write pool is sized
+//! Cluster throughput depends on disks, networks and other tenants, so the window is sized
 //! adaptively (AIMD): it shrinks while writes are slow and grows while they are fast. This keeps
 //! the queueing delay well below the request timeout.
+//!
+//! The writes of one [`SizeClass`] to one group form a *flow*. Active flows have equal shares of the
+//! window, and each may always have one write in flight. A stalled group or a large write therefore
+//! delays only its own flow. So that many flows cannot overrun the peer queues, each class also has a
+//! fixed limit, of which one flow takes at most half.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kontiki_routing::{Request, RequestBody};
-use kontiki_types::Instant;
+use kontiki_routing::{FIRST_GROUP, Request, RequestBody, RoutingTable, Target};
+use kontiki_types::{GroupId, Instant};
 
+use super::memory_pool::SizeClass;
 use crate::runtime::semaphore::{Pool, Reservation};
 
-/// The write bytes that a connection may have in flight without using the pool.
+/// The write bytes that a connection may have in flight without using the window.
 const FREE_BYTES: usize = 16 << 10;
 
-/// The minimum and initial size of the write pool.
-const WRITES_BYTES_MIN: usize = 256 << 10;
+/// The minimum and initial size of the window.
+const WINDOW_BYTES_MIN: usize = 256 << 10;
 
-/// The latency target. Slower writes shrink the pool, and writes under half of it grow the pool.
+/// The least limit of [`SizeClass::Large`]. Such writes travel in fragments, so they bypass the peer
+/// queues, and this is what may wait for one peer.
+const FRAGMENTED_BYTES: usize = 64 << 20;
+
+/// The latency target. Slower writes shrink the window, and writes under half of it grow the window.
 const LATENCY_TARGET: Duration = Duration::from_millis(200);
+
+type Flow = (GroupId, SizeClass);
 
 /// A node's flow control state.
 pub(crate) struct FlowControl {
-    /// The pool of in-flight write bytes.
-    writes: Arc<Pool>,
-    writes_max: usize,
-    pool_size: Mutex<PoolSize>,
+    window_max: usize,
+    window: Mutex<Window>,
+    /// The in-flight bytes of each size class.
+    classes: [Arc<Pool>; 3],
 }
 
-/// The adaptive size of the write pool.
-struct PoolSize {
-    limit: usize,
+struct Window {
+    bytes: usize,
     /// The time of the last decrease. Writes that started earlier do not trigger another one.
     decreased_at: Instant,
+    /// The in-flight bytes of each flow. It is active while a reservation refers to its pool.
+    flows: BTreeMap<Flow, Arc<Pool>>,
+}
+
+/// Returns the most that one flow takes of its class's limit.
+fn flow_bytes_max(class: SizeClass, window_max: usize) -> usize {
+    match class {
+        SizeClass::Short | SizeClass::Medium => window_max,
+        SizeClass::Large => window_max.max(FRAGMENTED_BYTES / 2),
+    }
 }
 
 impl FlowControl {
-    /// Creates the flow control state. `writes_max` limits the in-flight write bytes of all
-    /// connections.
-    pub(crate) fn new(writes_max: usize) -> Self {
-        let limit = WRITES_BYTES_MIN.min(writes_max);
+    /// Creates the flow control state, whose window grows to `window_max` bytes.
+    pub(crate) fn new(window_max: usize) -> Self {
+        let bytes = WINDOW_BYTES_MIN.min(window_max);
+        let limit = |class| flow_bytes_max(class, window_max).saturating_mul(2);
         Self {
-            writes: Pool::new(limit),
-            writes_max,
-            pool_size: Mutex::new(PoolSize { limit, decreased_at: Instant(0) }),
+            window_max,
+            window: Mutex::new(Window { bytes, decreased_at: Instant(0), flows: BTreeMap::new() }),
+            classes: SizeClass::ALL.map(|class| Pool::new(limit(class))),
         }
     }
 
-    /// Resizes the write pool, given that `bytes` of writes started at `start` and completed at
-    /// `now`.
+    fn window(&self) -> MutexGuard<'_, Window> {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Resizes a flow's pool to its current share of the window, and returns it.
+    fn update_share(&self, flow: Flow) -> Arc<Pool> {
+        let mut window = self.window();
+        window.flows.retain(|other, pool| *other == flow || Arc::strong_count(pool) > 1);
+        let pool = Arc::clone(window.flows.entry(flow).or_insert_with(|| Pool::new(0)));
+        pool.set_limit(window.bytes / window.flows.len());
+        pool
+    }
+
+    /// Resizes the window, given that a write of `bytes` started at `start` and completed at `now`.
     fn record_latency(&self, bytes: usize, start: Instant, now: Instant) {
-        let mut size = self.pool_size.lock().unwrap_or_else(PoisonError::into_inner);
-        let (latency, before) = (now.since(start), size.limit);
-        if latency > LATENCY_TARGET && start >= size.decreased_at {
-            (size.limit, size.decreased_at) = ((before / 2).max(WRITES_BYTES_MIN), now);
+        let mut window = self.window();
+        let (latency, before) = (now.since(start), window.bytes);
+        if latency > LATENCY_TARGET && start >= window.decreased_at {
+            (window.bytes, window.decreased_at) = ((before / 2).max(WINDOW_BYTES_MIN), now);
         } else if latency < LATENCY_TARGET / 2 {
-            size.limit = before.saturating_add(bytes);
+            window.bytes = before.saturating_add(bytes);
         }
-        size.limit = size.limit.min(self.writes_max);
-        if size.limit != before {
-            self.writes.set_limit(size.limit);
-        }
+        window.bytes = window.bytes.min(self.window_max);
     }
 }
 
-/// One connection's in-flight and pending writes.
-#[derive(Default)]
-pub(crate) struct WriteTracker {
-    /// The writes, in ascending ticket order.
-    writes: VecDeque<InFlightWrite>,
-    /// The bytes submitted to the event loop. `pending_bytes` still need a reservation.
-    submitted_bytes: usize,
-    pending_bytes: usize,
-    /// The earliest start time of the writes completed since the last
-    /// [`WriteTracker::finish_batch`].
-    earliest_start: Option<Instant>,
-    pub(crate) reservation: Reservation,
+/// A write's claim on the window, released on drop.
+struct Claim {
+    flow: Flow,
+    bytes: usize,
+    in_flow: Reservation,
+    in_class: Reservation,
+    /// The time of submission to the event loop.
+    submitted_at: Instant,
+    /// The time since which the waiting write's group has appeared unavailable.
+    unavailable_since: Option<Instant>,
+}
+
+impl Claim {
+    /// Takes the reservations that are available, and queues for the next. Returns whether it has both.
+    fn try_acquire(&mut self, control: &FlowControl) -> bool {
+        if self.in_flow.is_pending() || self.in_class.is_pending() {
+            return false;
+        }
+        let (_, class) = self.flow;
+        let in_class = self.bytes.min(flow_bytes_max(class, control.window_max));
+        // The flow comes first, so that the waiters of a stalled one stay out of the class's queue.
+        (self.in_flow.is_held()
+            || self.in_flow.try_acquire(&control.update_share(self.flow), self.bytes))
+            && (self.in_class.is_held()
+                || self.in_class.try_acquire(&control.classes[class as usize], in_class))
+    }
 }
 
 struct InFlightWrite {
     ticket: u64,
-    /// The write's size, or 0 once it is answered.
-    bytes: usize,
-    /// The time of submission to the event loop.
-    submitted_at: Option<Instant>,
+    /// The write's part of the connection's allowance.
+    free_bytes: usize,
+    claim: Option<Box<Claim>>,
 }
 
-fn pooled_bytes(bytes: usize) -> usize {
-    bytes.saturating_sub(FREE_BYTES)
+/// One connection's writes.
+#[derive(Default)]
+pub(crate) struct WriteTracker {
+    /// The unanswered writes, in ascending ticket order.
+    writes: VecDeque<InFlightWrite>,
+    /// The used part of the allowance.
+    free_bytes: usize,
+    /// The claim of the first request that is not admitted.
+    waiting: Option<Box<Claim>>,
 }
 
 impl WriteTracker {
-    /// Registers the writes among `requests`, which are about to be submitted.
+    /// Admits requests in order, and returns their number. If any remain, the caller awaits
+    /// [`WriteTracker::granted`], and passes them again.
     #[inline]
-    pub(crate) fn add(&mut self, requests: &[Request]) {
-        for request in requests {
-            let RequestBody::Write(write) = &request.body else { continue };
+    pub(crate) fn admit(
+        &mut self,
+        requests: &[Request],
+        control: &FlowControl,
+        routing: impl Fn() -> Arc<RoutingTable>,
+        now: Instant,
+    ) -> usize {
+        for (admitted, &Request { ticket, to, ref body }) in requests.iter().enumerate() {
+            let RequestBody::Write(write) = body else { continue };
             let bytes = write.proposal.len();
-            let ticket = request.ticket;
-            let index = match self.writes.back() {
-                Some(last) if last.ticket >= ticket => {
-                    self.writes.partition_point(|write| write.ticket < ticket)
+            let free_bytes = bytes.min(FREE_BYTES - self.free_bytes);
+            let mut claim = self.waiting.take();
+            if claim.is_none() && free_bytes < bytes {
+                let group = match to {
+                    Target::Slot(slot) => routing().owner(slot).unwrap_or(FIRST_GROUP),
+                    Target::Group(group) | Target::Replica(group) => group,
+                };
+                claim = Some(Box::new(Claim {
+                    flow: (group, SizeClass::of(bytes)),
+                    bytes: bytes - free_bytes,
+                    in_flow: Reservation::default(),
+                    in_class: Reservation::default(),
+                    submitted_at: now,
+                    unavailable_since: None,
+                }));
+            }
+            if let Some(it) = &mut claim {
+                if !it.try_acquire(control) {
+                    self.waiting = claim;
+                    return admitted;
                 }
-                _ => self.writes.len(),
-            };
-            self.writes.insert(index, InFlightWrite { ticket, bytes, submitted_at: None });
-            self.pending_bytes += bytes;
+                it.submitted_at = now;
+            }
+            self.free_bytes += free_bytes;
+            let index = self.writes.partition_point(|write| write.ticket < ticket);
+            self.writes.insert(index, InFlightWrite { ticket, free_bytes, claim });
+        }
+        requests.len()
+    }
+
+    /// Completes a request. If it was a write, reports its latency and frees its bytes.
+    #[inline]
+    pub(crate) fn complete(&mut self, ticket: u64, control: &FlowControl, now: fn() -> Instant) {
+        let index = self.writes.binary_search_by_key(&ticket, |write| write.ticket);
+        let Some(write) = index.ok().and_then(|index| self.writes.remove(index)) else { return };
+        self.free_bytes -= write.free_bytes;
+        if let Some(claim) = write.claim {
+            control.record_latency(claim.bytes, claim.submitted_at, now());
+            control.update_share(claim.flow);
         }
     }
 
-    /// Completes a request. If it was a write, frees its bytes.
-    pub(crate) fn complete(&mut self, ticket: u64) {
-        if let Ok(index) = self.writes.binary_search_by_key(&ticket, |write| write.ticket) {
-            let write = &mut self.writes[index];
-            self.submitted_bytes -= std::mem::take(&mut write.bytes);
-            self.earliest_start = self.earliest_start.into_iter().chain(write.submitted_at).min();
+    /// Returns whether a write waits for the window.
+    #[inline]
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    /// Waits until the waiting write may get further. Cancel safe.
+    pub(crate) async fn granted(&mut self) {
+        match self.waiting.as_deref_mut() {
+            Some(claim) if claim.in_flow.is_pending() => claim.in_flow.granted().await,
+            Some(claim) if claim.in_class.is_pending() => claim.in_class.granted().await,
+            _ => {}
         }
-        while self.writes.front().is_some_and(|write| write.bytes == 0) {
-            self.writes.pop_front();
-        }
+    }
+
+    /// Withdraws the waiting write if its group has been unavailable for `timeout`, and returns whether
+    /// it did. Otherwise the writes of a flow would time out one after another.
+    pub(crate) fn expire(
+        &mut self,
+        routing: &RoutingTable,
+        timeout: Duration,
+        now: Instant,
+    ) -> bool {
+        let is_expired = |claim: &mut Box<Claim>| {
+            let fault = routing.group_fault(claim.flow.0);
+            claim.unavailable_since = fault.map(|_| claim.unavailable_since.unwrap_or(now));
+            claim.unavailable_since.is_some_and(|since| now.since(since) >= timeout)
+        };
+        self.waiting.take_if(is_expired).is_some()
     }
 
     pub(crate) fn shrink_to_fit(&mut self) {
         self.writes.shrink_to_fit();
-    }
-
-    /// Finishes a batch of answers: reports their latency and returns the surplus reservation to
-    /// the pool.
-    pub(crate) fn finish_batch(&mut self, flow: &FlowControl, now: impl FnOnce() -> Instant) {
-        let (before, after) = (self.reservation.amount(), pooled_bytes(self.submitted_bytes));
-        let start = self.earliest_start.take();
-        if before > after {
-            if let Some(start) = start {
-                flow.record_latency(before - after, start, now());
-            }
-            self.reservation.shrink(after);
-        }
-    }
-
-    /// Tries to reserve pool space for the pending writes, and marks them as submitted on success.
-    /// Otherwise returns false, and the caller awaits [`Reservation::granted`].
-    pub(crate) fn try_submit(&mut self, flow: &FlowControl, now: Instant) -> bool {
-        let needed = pooled_bytes(self.submitted_bytes + self.pending_bytes);
-        let held = self.reservation.amount();
-        if needed > held
-            && (self.reservation.is_pending()
-                || !self.reservation.try_acquire(&flow.writes, needed - held))
-        {
-            return false;
-        }
-        self.reservation.cancel();
-        self.submitted_bytes += std::mem::take(&mut self.pending_bytes);
-        let new = self.writes.iter_mut().rev().take_while(|write| write.submitted_at.is_none());
-        new.for_each(|write| write.submitted_at = Some(now));
-        true
     }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kontiki_routing::{FIRST_GROUP, SessionWrite, Target};
+    use kontiki_routing::SessionWrite;
     use kontiki_types::{ClientId, Seq};
 
     use super::*;
 
-    fn write(ticket: u64, bytes: usize) -> Request {
+    const MIB: usize = 1 << 20;
+
+    fn write(ticket: u64, group: u32, bytes: usize) -> Request {
         let proposal = Bytes::from(vec![0; bytes]);
-        Request {
-            ticket,
-            to: Target::Group(FIRST_GROUP),
-            body: RequestBody::Write(SessionWrite {
-                client: ClientId::default(),
-                seq: Seq(1),
-                proposal,
-            }),
-        }
+        let write = SessionWrite { client: ClientId::default(), seq: Seq(1), proposal };
+        Request { ticket, to: Target::Group(GroupId(group)), body: RequestBody::Write(write) }
+    }
+
+    fn admit(tracker: &mut WriteTracker, requests: &[Request], control: &FlowControl) -> usize {
+        tracker.admit(requests, control, Arc::default, Instant(0))
+    }
+
+    /// Returns a connection that has sent one write.
+    fn writer(group: u32, bytes: usize, control: &FlowControl) -> WriteTracker {
+        let mut tracker = WriteTracker::default();
+        admit(&mut tracker, &[write(0, group, bytes)], control);
+        tracker
     }
 
     #[tokio::test]
-    async fn large_writes_queue_and_small_writes_bypass() {
-        let flow = FlowControl::new(1 << 20);
-        let now = Instant(1_000_000);
-        let (mut first, mut second) = (WriteTracker::default(), WriteTracker::default());
-        for ticket in 0..3 {
-            first.add(&[write(ticket, 500 << 10)]);
-        }
-        // A write larger than the pool gets the whole pool.
-        assert!(first.try_submit(&flow, now));
-        second.add(&[write(0, 10 << 10)]);
-        assert!(second.try_submit(&flow, now), "a small write bypasses the pool");
-        second.add(&[write(1, 500 << 10)]);
-        assert!(!second.try_submit(&flow, now));
-        for ticket in [1, 0, 2] {
-            first.complete(ticket);
-        }
-        first.finish_batch(&flow, || now);
-        first.add(&[write(3, 900 << 10)]);
-        assert!(!first.try_submit(&flow, now), "the second connection is queued ahead");
-        second.reservation.granted().await;
-        assert!(second.try_submit(&flow, now));
-        second.complete(0);
-        second.complete(1);
-        second.finish_batch(&flow, || now);
-        first.reservation.granted().await;
-        assert!(first.try_submit(&flow, now));
+    async fn writes_of_a_flow_queue_in_order_and_small_writes_bypass() {
+        let control = FlowControl::new(WINDOW_BYTES_MIN);
+        // A write larger than the window gets the whole window.
+        let mut first = writer(1, 500 << 10, &control);
+        assert!(!first.is_waiting());
+        let requests = [write(0, 1, 10 << 10), write(1, 1, 500 << 10)];
+        let mut second = WriteTracker::default();
+        assert_eq!(admit(&mut second, &requests, &control), 1);
+        first.complete(0, &control, || Instant(0));
+        let next = [write(1, 1, 900 << 10)];
+        assert_eq!(admit(&mut first, &next, &control), 0, "the second connection is ahead");
+        second.granted().await;
+        assert_eq!(admit(&mut second, &requests[1..], &control), 1);
+        second.complete(1, &control, || Instant(0));
+        first.granted().await;
+        assert_eq!(admit(&mut first, &next, &control), 1);
     }
 
     #[test]
-    fn write_pool_adapts_to_latency() {
+    fn stalled_flow_delays_no_other() {
+        let sizes = [20_000, MIB, 44 * MIB];
+        for stalled_bytes in sizes {
+            let control = FlowControl::new(8 * MIB);
+            control.window().bytes = 8 * MIB;
+            let mut stalled = vec![writer(1, stalled_bytes, &control)];
+            while !stalled[stalled.len() - 1].is_waiting() {
+                stalled.push(writer(1, stalled_bytes, &control));
+            }
+            for bytes in sizes {
+                assert!(!writer(2, bytes, &control).is_waiting(), "{bytes} by {stalled_bytes}");
+                assert_eq!(writer(1, bytes, &control).is_waiting(), bytes == stalled_bytes);
+            }
+        }
+    }
+
+    #[test]
+    fn many_flows_stay_within_the_limit_of_their_class() {
+        let control = FlowControl::new(8 * MIB);
+        let writers: Vec<_> = (0..40).map(|group| writer(group, MIB, &control)).collect();
+        assert_eq!(writers.iter().filter(|it| !it.is_waiting()).count(), 16);
+        drop(writers);
+        control.update_share((FIRST_GROUP, SizeClass::Short));
+        assert_eq!(control.window().flows.len(), 1);
+    }
+
+    #[test]
+    fn waiting_write_expires_while_its_group_is_unavailable() {
+        let (control, timeout) = (FlowControl::new(MIB), Duration::from_secs(5));
+        let mut writers = [(); 2].map(|()| writer(1, MIB, &control));
+        let no_leader = RoutingTable::default();
+        for (now, expected) in [(Instant(0), [false; 2]), (Instant(0) + timeout, [false, true])] {
+            assert_eq!(writers.each_mut().map(|it| it.expire(&no_leader, timeout, now)), expected);
+        }
+    }
+
+    #[test]
+    fn window_adapts_to_latency() {
         let flow = FlowControl::new(8 << 20);
-        let limit = || flow.pool_size.lock().expect("no panic").limit;
+        let limit = || flow.window().bytes;
         let at = |millis: u64| Instant(millis * 1000);
         for step in 0..100 {
             flow.record_latency(limit(), at(step), at(step + 10));
@@ -229,6 +337,6 @@ mod tests {
         for step in 2..20 {
             flow.record_latency(1 << 20, at(step * 1000), at(step * 1000 + 900));
         }
-        assert_eq!(limit(), WRITES_BYTES_MIN);
+        assert_eq!(limit(), WINDOW_BYTES_MIN);
     }
 }

@@ -87,7 +87,7 @@ impl Drop for Waiter {
     }
 }
 
-/// One user's reservation: a held permit, a pending request, both or neither.
+/// One user's reservation: a held permit, a pending request or neither. Both end on drop.
 #[derive(Default)]
 pub(crate) struct Reservation {
     held: Option<Permit>,
@@ -95,27 +95,12 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    /// Returns the amount held.
-    pub(crate) fn amount(&self) -> usize {
-        self.held.as_ref().map_or(0, |permit| permit.amount)
+    pub(crate) fn is_held(&self) -> bool {
+        self.held.is_some()
     }
 
     pub(crate) fn is_pending(&self) -> bool {
         self.waiting.is_some()
-    }
-
-    /// Releases anything held beyond `amount`.
-    pub(crate) fn shrink(&mut self, amount: usize) {
-        match &mut self.held {
-            Some(permit) if amount > 0 => {
-                let surplus = permit.amount.saturating_sub(amount);
-                if surplus > 0 {
-                    permit.amount -= surplus;
-                    permit.pool.release(surplus);
-                }
-            }
-            held => *held = None,
-        }
     }
 
     /// Acquires `amount` if it is available and no request is waiting, and returns whether it did.
@@ -125,7 +110,7 @@ impl Reservation {
         if state.queue.is_empty() && state.fits(amount) {
             state.used += amount;
             drop(state);
-            self.add(Permit { pool: Arc::clone(pool), amount });
+            self.held = Some(Permit { pool: Arc::clone(pool), amount });
             return true;
         }
         let (sender, receiver) = oneshot::channel();
@@ -135,26 +120,11 @@ impl Reservation {
         false
     }
 
-    /// Cancels the pending request.
-    pub(crate) fn cancel(&mut self) {
-        self.waiting = None;
-    }
-
     /// Waits until the pending request is granted, or forever if there is none. Cancel safe: the
     /// request keeps its position in the queue.
     pub(crate) async fn granted(&mut self) {
         let Some(waiting) = &mut self.waiting else { return pending().await };
         let permit = (&mut waiting.permit).await;
-        self.waiting = None;
-        if let Ok(permit) = permit {
-            self.add(permit);
-        }
-    }
-
-    fn add(&mut self, mut permit: Permit) {
-        match &mut self.held {
-            Some(held) => held.amount += std::mem::take(&mut permit.amount),
-            slot => *slot = Some(permit),
-        }
+        (self.held, self.waiting) = (permit.ok(), None);
     }
 }

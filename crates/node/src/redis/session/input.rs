@@ -175,9 +175,7 @@ impl Session {
     }
 
     fn unblock_for_input(&mut self) {
-        let before = self.requests.len();
         self.connection.unblock_for_input(&*self.node, &mut self.requests);
-        self.writes.add(&self.requests[before..]);
         self.submit();
     }
 }

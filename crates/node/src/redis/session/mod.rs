@@ -252,7 +252,7 @@ impl Session {
             && !self.output.is_broken()
             && self.input_charge.is_idle()
             && !self.outbox.account.is_queued()
-            && !self.writes.reservation.is_pending()
+            && !self.writes.is_waiting()
             && self.deferred.is_empty()
             && self.connection.accepts()
             && !self.connection.is_backlog_full()
@@ -309,7 +309,7 @@ impl Session {
     /// Returns whether the connection can accept another command.
     fn can_accept(&mut self) -> bool {
         self.connection.accepts()
-            && !self.writes.reservation.is_pending()
+            && !self.writes.is_waiting()
             && self.deferred.is_empty()
             && self.unread() < self.output.allowance()
     }

@@ -27,7 +27,6 @@ impl Session {
         self.answered_at = drained.oldest_at.filter(|_| self.reply_sampler.is_due());
         self.connection.set_clock(drained.oldest_at.unwrap_or_default());
         self.has_deferred_reads = drained.has_deferred;
-        let before = self.requests.len();
         let was_fetching = self.deferred.is_fetching();
         let is_last = |(ticket, _): &mut (u64, _)| self.connection.follows_pushes(*ticket);
         let after_pushes =
@@ -54,8 +53,6 @@ impl Session {
         if let Some(with_error) = drained.unblocked {
             self.connection.client_unblock(with_error, &*self.node, &mut self.requests);
         }
-        self.writes.add(&self.requests[before..]);
-        self.writes.finish_batch(&self.node.connections.flow, clock::now);
         self.reset_drain_timer();
         true
     }
@@ -92,7 +89,7 @@ impl Session {
         let bytes =
             if bytes > bytes_max && self.deferred.is_write(ticket) { bytes_max } else { bytes };
         let free_bytes = self.free_reply_bytes();
-        self.writes.complete(ticket);
+        self.writes.complete(ticket, &self.node.connections.flow, clock::now);
         let fits = answer.is_some() && self.deferred.admits(ticket, bytes, free_bytes);
         if !fits && bytes <= bytes_max && self.deferred.defer(ticket, bytes) {
             return;

@@ -1,6 +1,7 @@
 //! The request path, from the input buffer to the event loop.
 
 use kontiki_resp::RequestParse;
+use kontiki_routing::{Failure, Response};
 
 use super::Session;
 use crate::input::{Input, LoopInput};
@@ -20,9 +21,7 @@ impl Session {
             return true;
         }
         let is_starved = self.parse_all();
-        let before = self.requests.len();
         self.connection.uncork(&*self.node, &mut self.requests);
-        self.writes.add(&self.requests[before..]);
         // The arguments reference the input buffer, and would prevent its reuse.
         self.args.clear();
         is_starved
@@ -43,10 +42,8 @@ impl Session {
                     if !self.input.is_empty() {
                         self.connection.cork();
                     }
-                    let before = self.requests.len();
                     self.connection.command(&self.args, &*self.node, &mut self.requests);
                     self.parser.set_authenticated(self.connection.is_authenticated());
-                    self.writes.add(&self.requests[before..]);
                     if self.input.is_empty() {
                         return true;
                     }
@@ -60,24 +57,45 @@ impl Session {
         false
     }
 
-    /// Submits the pending requests to the event loop as one batch, if flow control admits them.
+    /// Submits the pending requests to the event loop as one batch, as far as flow control admits them.
     pub(super) fn submit(&mut self) {
         if self.requests.is_empty() {
             return;
         }
         let at = clock::now();
-        if !self.writes.try_submit(&self.node.connections.flow, at) {
+        let routing = || self.node.local.routing_table();
+        let admitted = self.writes.admit(&self.requests, &self.node.connections.flow, routing, at);
+        if admitted == 0 {
             return;
         }
         let connection = self.connection.id();
-        self.deferred.track(&self.requests);
         // The next batch is likely to be as large as this one.
-        let next = Vec::with_capacity(self.requests.len().min(BATCH_CAPACITY_MAX));
+        let mut next = Vec::with_capacity(self.requests.len().min(BATCH_CAPACITY_MAX));
+        if admitted < self.requests.len() {
+            next.extend(self.requests.drain(admitted..));
+        }
+        self.deferred.track(&self.requests);
         let requests = std::mem::replace(&mut self.requests, next);
         let at = self.queue_sampler.is_due().then_some(at);
         self.node.local.events.send(match at {
             None => Input::Requests { connection, requests }.into(),
             Some(at) => LoopInput::SampledRequests { connection, requests, at },
         });
+    }
+
+    /// Fails the write that waits for flow control, if its group has stayed unavailable.
+    #[cold]
+    pub(super) fn expire_write(&mut self) {
+        let local = &self.node.local;
+        if self.writes.expire(&local.routing_table(), local.settings.request_timeout, clock::now())
+        {
+            let (ticket, failure) = (self.requests.remove(0).ticket, Failure::Unavailable);
+            self.connection.answer(
+                ticket,
+                Response::Failed(failure),
+                &*self.node,
+                &mut self.requests,
+            );
+        }
     }
 }

@@ -54,7 +54,8 @@ impl Session {
             debug!(id = self.connection.id(), "closing an idle client");
             return Ok(SessionEvent::Closed);
         }
-        let may_stall = self.output.has_backlog() || self.input_charge.is_awaited();
+        let may_stall =
+            self.output.has_backlog() || self.input_charge.is_awaited() || self.writes.is_waiting();
         let stall_check_at = may_stall.then(|| Instant::now() + STALL_TIMEOUT / 5);
         let deadlines = [close_at, stall_check_at, blocked_until, idle_at.map(clock::timer_at)];
         let wake_at = deadlines.into_iter().flatten().min();
@@ -79,17 +80,18 @@ impl Session {
             () = poll_fn(|cx| self.outbox.poll_signal(cx)) => return Ok(SessionEvent::Outbox),
             () = poll_fn(|cx| self.trim_timer.poll_fired(cx)) => return Ok(SessionEvent::TrimDue),
             () = sleep_until(wake_at), if wake_at.is_some() => {}
-            () = self.writes.reservation.granted(), if self.writes.reservation.is_pending() => {}
+            () = self.writes.granted(), if self.writes.is_waiting() => {}
             () = self.outbox.account.woken(), if self.outbox.account.is_queued() => {}
         }
         Ok(SessionEvent::Progress)
     }
 
-    /// Fires the timers of a waiting command.
+    /// Fires the timers of a waiting command or write.
     pub(super) fn fire_timers(&mut self) {
-        let before = self.requests.len();
+        if self.writes.is_waiting() {
+            self.expire_write();
+        }
         self.connection.tick(&*self.node, &mut self.requests);
-        self.writes.add(&self.requests[before..]);
     }
 
     /// Returns whether every accepted command has been answered.
