@@ -13,6 +13,8 @@ use kontiki_shard::Configuration;
 use kontiki_storage::engine::Presence;
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId, LogTime, Member, Slot};
 
+use crate::reply_budget::ReplyCharge;
+
 /// A completion event from the log or the apply stage, to be delivered to the core.
 pub enum Event {
     /// Log batches are durable.
@@ -120,6 +122,13 @@ pub enum Event {
     },
     /// Answers to the core's internal reads and to reads forwarded by other nodes.
     Answered(Vec<(Caller, Response)>),
+    /// Reads that other nodes have forwarded have large replies. Follows their [`Event::Answered`].
+    LargeReplies {
+        /// The reads whose replies have found no room, each with about that reply's size.
+        deferred: Vec<(Caller, usize)>,
+        /// The charges for the other replies.
+        charges: Vec<ReplyCharge>,
+    },
     /// The group's slot ownership state has changed.
     OwnershipChanged {
         /// The group.
@@ -219,6 +228,7 @@ impl Event {
             Self::Barred { group, reads } => core.reroute_reads(group, reads),
             Self::Locked { group, reads } => core.wait_for_unlock(group, reads),
             Self::Answered(answers) => core.answered(answers),
+            Self::LargeReplies { deferred, .. } => core.replies_deferred(deferred),
             Self::OwnershipChanged { group, configuration } => {
                 core.ownership_changed(group);
                 if let Some(configuration) = configuration {

@@ -19,8 +19,8 @@ use kontiki_kv::{
     Limit, Machine, MachineError, OffloadedRead, QueryAnswer, ReadResult, SlotSizes, SlotState,
 };
 use kontiki_raft::{Base, Config, Entries, EntryData, Membership, Recovered, SnapshotMeta};
-use kontiki_replica::RecoveredReplica;
 use kontiki_replica::ownership::{BEGINS_AFTER, InitialOwnership};
+use kontiki_replica::{RecoveredReplica, large_reply_bytes};
 use kontiki_routing::{Caller, Failure, PendingRead, Response};
 use kontiki_storage::engine::Engine;
 use kontiki_types::injection::{InjectedBug, injected};
@@ -35,6 +35,7 @@ use crate::event::Event;
 use crate::log_driver::LogRequest;
 use crate::machine::{configuration, machine};
 use crate::notes;
+use crate::reply_budget::{ReplyBudget, ReplyCharge};
 use crate::snapshot_import::{FetchedSnapshot, ImportResult, IncomingSnapshot, SnapshotImport};
 use crate::transfers::{SnapshotBuild, Transfers};
 
@@ -176,6 +177,8 @@ pub struct LongRead {
     group: GroupId,
     question: PendingRead,
     read: OffloadedRead,
+    /// For a peer's read, the charge for the values that it holds.
+    charge: Option<ReplyCharge>,
 }
 
 impl LongRead {
@@ -185,8 +188,8 @@ impl LongRead {
         self,
         defer: impl FnOnce(PendingRead) -> Option<PendingRead>,
     ) -> Option<Self> {
-        let Self { group, question, read } = self;
-        defer(question).map(|question| Self { group, question, read })
+        let Self { group, question, read, charge } = self;
+        defer(question).map(|question| Self { group, question, read, charge })
     }
 
     /// Executes the read, and returns the caller and the answer.
@@ -199,6 +202,16 @@ impl LongRead {
             .answer()
             .map_err(|error| StageError::from_machine_error(self.group, &error))?;
         Ok((self.question.caller, Response::Reply(reply)))
+    }
+}
+
+/// Returns the size of a large reply. The values of a long read stand in for its reply, so that it
+/// waits at its gateway instead of timing out in a queue here.
+fn large_result_bytes(result: &ReadResult) -> Option<usize> {
+    match result {
+        ReadResult::Inline(QueryAnswer::Reply(reply)) => large_reply_bytes(reply),
+        ReadResult::Inline(_) => None,
+        ReadResult::Offloaded(read) => Some(read.weight().max(1)),
     }
 }
 
@@ -223,6 +236,7 @@ pub struct Stage<E: Engine, D: Disk> {
     /// The voters of the groups that are about to be bootstrapped with more than one.
     initial_voters: BTreeMap<GroupId, Vec<Member>>,
     slot_sizes: BTreeMap<GroupId, SlotSizes>,
+    reply_budget: ReplyBudget,
 }
 
 impl<E: Engine, D: Disk> Stage<E, D> {
@@ -238,6 +252,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             engine,
             machines: GroupMap::new(),
             members: BTreeMap::new(),
+            reply_budget: ReplyBudget::default(),
             transfers,
             directory,
             raft,
@@ -402,12 +417,22 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     ) -> Result<(), StageError> {
         let machine = self.machines.get(group);
         let (mut internal, mut due, mut barred) = (Vec::new(), Vec::new(), Vec::new());
-        let mut locked = Vec::new();
+        let (mut locked, mut deferred, mut charges) = (Vec::new(), Vec::new(), Vec::new());
         for mut question in reads {
             let result = machine.map(|machine| machine.query_or_offload(&question.read, log_time));
             let result = result
                 .transpose()
                 .map_err(|error| StageError::from_machine_error(group, &error))?;
+            let mut charge = None;
+            if question.caller.is_deferrable()
+                && let Some(bytes) = result.as_ref().and_then(large_result_bytes)
+            {
+                charge = self.reply_budget.try_charge(bytes);
+                if charge.is_none() {
+                    deferred.push((question.caller, bytes));
+                    continue;
+                }
+            }
             let reply = match result {
                 None => Response::Failed(Failure::Unavailable),
                 Some(ReadResult::Inline(QueryAnswer::Reply(reply))) => Response::Reply(reply),
@@ -433,17 +458,24 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                         group,
                         question,
                         read,
+                        charge,
                     })));
                     continue;
                 }
             };
             match question.caller.is_in_event_loop() {
-                true => internal.push((question.caller, reply)),
+                true => {
+                    internal.push((question.caller, reply));
+                    charges.extend(charge);
+                }
                 false => answer(question.caller, reply),
             }
         }
         if !internal.is_empty() {
             outputs.events.push(Event::Answered(internal));
+        }
+        if !deferred.is_empty() || !charges.is_empty() {
+            outputs.events.push(Event::LargeReplies { deferred, charges });
         }
         if !barred.is_empty() {
             outputs.events.push(Event::Barred { group, reads: barred });

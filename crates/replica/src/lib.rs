@@ -52,7 +52,7 @@ pub use migrator::{
 pub use peer::{
     BootId, EventSetting, Forwarded, ForwardedAnswer, ForwardedId, ForwardedRequest, Frame,
     FrameError, Gossip, GroupUsage, Leaderships, LedGroup, LimitSetting, PEER_VERSION, PeerMessage,
-    Published, Refusal,
+    Published, Refusal, large_reply_bytes,
 };
 pub use record::{Disagreement, EffectiveSettings, GossipedSettings};
 pub use txn::messages::{LockMessage, LockMessageKind};

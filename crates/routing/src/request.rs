@@ -39,11 +39,24 @@ impl Caller {
     /// Returns whether the request is internal: the core issued it, for itself or on behalf of a
     /// peer. The driver passes such answers to `Core::answered` in `kontiki-replica`.
     pub fn is_internal(self) -> bool {
-        self.connection == Self::INTERNAL
+        self.connection >= Self::DEFERRABLE
     }
 
-    /// The connection id reserved for internal requests.
+    /// Returns whether the request is a peer's, which repeats it if its reply finds no room.
+    #[inline]
+    pub fn is_deferrable(self) -> bool {
+        self.connection == Self::DEFERRABLE
+    }
+
+    /// Marks an internal caller as [deferrable](Caller::is_deferrable).
+    #[must_use]
+    pub fn deferrable(self) -> Self {
+        Self { connection: Self::DEFERRABLE, ..self }
+    }
+
+    /// The connection ids reserved for internal requests.
     const INTERNAL: u64 = u64::MAX;
+    const DEFERRABLE: u64 = u64::MAX - 1;
 
     /// The first of the 256 connection ids that are reserved for the event loop's own tasks.
     const FIRST_DRIVER_TASK: u64 = 0xd << 60;

@@ -64,6 +64,11 @@ impl OffloadedRead {
         Ok(Self { read, values, pages: None })
     }
 
+    /// Returns the size of the read's values.
+    pub fn weight(&self) -> usize {
+        self.values.records.values().flatten().map(|record| record.value.weight()).sum()
+    }
+
     /// Executes the read.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::command::Read;
 use kontiki_commands::{Body, Proposal};
-use kontiki_routing::{Failure, RequestBody, Response, SessionWrite, Target};
+use kontiki_routing::{Caller, Failure, RequestBody, Response, SessionWrite, Target};
 use kontiki_types::{GroupId, NodeId};
 use kontiki_values::Reply;
 
@@ -14,9 +14,13 @@ use super::Core;
 use super::internal::InternalCaller;
 use crate::blocking::{Waiter, WakeTarget};
 use crate::group::{Group, is_valid_write, staging_time};
-use crate::peer::{Forwarded, ForwardedAnswer, ForwardedId, ForwardedRequest};
+use crate::peer::{
+    Forwarded, ForwardedAnswer, ForwardedId, ForwardedRequest, RecordMessage, Subject,
+};
 use crate::routed_request::{ReturnReason, Routed, is_ordered};
 use crate::routing::forwarding;
+use crate::routing::release_0_6::has_reply_windows;
+use crate::routing::reply_window::ReplyLimits;
 
 impl Core {
     /// Forwards a request to another node.
@@ -32,9 +36,21 @@ impl Core {
 
     /// Resends the forwarded requests that have gone unanswered for too long.
     pub(super) fn resend_forwarded(&mut self) {
-        for number in self.forwarder.overdue(self.context.now, self.config.retry_after) {
+        let (nodes, now) = (&self.context.nodes, self.context.now);
+        for number in self.forwarder.overdue(nodes, now, self.config.retry_after) {
             self.forward_next(number);
         }
+    }
+
+    /// Repeats the requests whose deferred replies have room by now.
+    pub(super) fn grant_replies(&mut self) {
+        let (limits, context) = (self.reply_limits(), &mut self.context);
+        let boot_id = context.nodes.boot_id();
+        self.forwarder.grant(boot_id, limits, context.now, &self.config, &mut context.frames);
+    }
+
+    fn reply_limits(&self) -> ReplyLimits {
+        ReplyLimits::new(self.context.frames.large_bytes())
     }
 
     /// Resends the requests for `groups` to their new leader. The previous one may be dead, and
@@ -86,16 +102,30 @@ impl Core {
         if self.blocked_clients.contains(number) {
             return self.on_registration_answer(number, &answer);
         }
+        // Even a reply that nobody awaits any more has used its sender's window.
+        if answer.bytes_max() > self.reply_limits().free_bytes {
+            if has_reply_windows(&self.context.nodes, from) {
+                self.context.frames.to(from).reply_received(number);
+            }
+            if self.forwarder.has_deferred() {
+                self.router.schedule(self.context.now);
+            }
+        }
         let Some(request) = self.forwarder.get(number) else { return };
         // If the only node that ever received the write rejects it, it is in no log.
         let is_definite = request.was_sent_only_to(from);
-        // Large replies are cheaper to read locally. One that was too large to forward is retried
-        // locally right away.
-        if request.is_read() && answer.is_large() && self.context.replicas.serves(request.group()) {
+        // Large replies are cheaper to read locally. One that was not sent is retried locally right
+        // away, unless it must come from the leader.
+        let group = request.group();
+        if request.is_read() && self.context.replicas.serves(group) && answer.is_large() {
             self.forwarder.on_large_reply(self.context.now);
-            if let ForwardedAnswer::Failed(_) = answer
-                && let Some(request) = self.forwarder.remove(number)
-            {
+            let is_local = match (&answer, self.forwarder.get(number)) {
+                (ForwardedAnswer::Deferred(_), Some(it)) => {
+                    !self.prefers_leader(group, it.routed())
+                }
+                _ => matches!(answer, ForwardedAnswer::Failed(_)),
+            };
+            if is_local && let Some(request) = self.forwarder.remove(number) {
                 return self.route(request.into_routed());
             }
         }
@@ -115,6 +145,13 @@ impl Core {
             }
             ForwardedAnswer::Queued => {
                 self.forwarder.on_queued(number, self.context.now, &self.config)
+            }
+            ForwardedAnswer::Deferred(bytes) => {
+                self.forwarder.on_deferred(number, from, bytes, self.context.now, &self.config);
+                self.router.schedule(self.context.now);
+            }
+            ForwardedAnswer::InTransit(bytes) => {
+                self.forwarder.on_in_transit(number, from, bytes, self.context.now, &self.config);
             }
             ForwardedAnswer::NotHere(epoch) => {
                 if epoch > self.context.gossip.epoch() {
@@ -149,10 +186,11 @@ impl Core {
             && is_ordered(routed.caller, routed.to, read, is_sharded)
         {
             let local = self.context.replicas.get(group).and_then(Group::last_read_at);
-            if local.max(self.forwarder.last_rival_answer(group, source)) >= Some(since) {
+            let reader = (routed.caller.connection, group);
+            if local.max(self.forwarder.last_rival_answer(reader, source)) >= Some(since) {
                 return self.route(routed);
             }
-            self.forwarder.record_answer(group, source, self.context.now);
+            self.forwarder.record_answer(reader, source, self.context.now);
             let pending =
                 self.with_group_clean(group, |group, node| group.take_ordered_reads(node));
             pending.into_iter().flatten().for_each(|read| self.route(read.into()));
@@ -184,9 +222,14 @@ impl Core {
     pub(super) fn on_forwarded_request(&mut self, from: NodeId, forwarded: Forwarded) {
         let Forwarded { forwarded_id, group, wait_ms, what: body } = forwarded;
         let is_served = self.context.replicas.serves(group);
+        let (granted, body) = match body {
+            ForwardedRequest::Granted(bytes, body) => (bytes, *body),
+            body => (0, body),
+        };
         let request = match body {
             ForwardedRequest::Read(bytes) => Read::decode(&bytes).ok().map(RequestBody::Read),
             ForwardedRequest::Write(proposal) => decode_write(proposal).map(RequestBody::Write),
+            ForwardedRequest::Granted(..) => None,
         };
         let Some(request) = request.filter(|_| is_served) else {
             let answer = ForwardedAnswer::NotHere(self.context.gossip.epoch());
@@ -203,14 +246,61 @@ impl Core {
         }
         let wait_max = self.config.request_timeout + staging_time(&request);
         let wait = Duration::from_millis(u64::from(wait_ms)).min(wait_max);
+        let caller = self.internal.register(InternalCaller::Peer(from, forwarded_id, granted));
+        let is_deferrable = granted == 0 && has_reply_windows(&self.context.nodes, from);
         let routed = Routed {
-            caller: self.internal.register(InternalCaller::Peer(from, forwarded_id)),
+            caller: if is_deferrable { caller.deferrable() } else { caller },
             to: Target::Group(group),
             request,
             deadline: self.context.now + wait,
             attempts: 0,
         };
         self.submit(group, routed);
+    }
+
+    /// Answers a forwarded request, or defers a large reply that finds its
+    /// [window](crate::routing::reply_window) full.
+    pub(super) fn answer_peer(
+        &mut self,
+        node: NodeId,
+        id: ForwardedId,
+        granted: usize,
+        answer: Response,
+    ) {
+        let answer = match answer {
+            Response::Reply(reply) => ForwardedAnswer::Numbered(self.internal.next_number(), reply),
+            Response::Failed(failure) => ForwardedAnswer::Failed(failure),
+        };
+        let (bytes, limits, now) = (answer.bytes_max(), self.reply_limits(), self.context.now);
+        let (frames, mut subject) = (&mut self.context.frames, Subject::Answer(id));
+        if bytes > limits.free_bytes && has_reply_windows(&self.context.nodes, node) {
+            let windows = &mut self.reply_windows;
+            match windows.admit((node, id.number), (bytes, granted), limits, &self.config, now) {
+                None => return frames.to(node).answer(id, &ForwardedAnswer::Deferred(bytes)),
+                Some(total) if bytes > frames.large_bytes() => {
+                    frames.to(node).answer(id, &ForwardedAnswer::InTransit(total));
+                }
+                Some(_) => {}
+            }
+            subject = Subject::Reply(id);
+        }
+        let required = self.records.required_by(node, id.boot_id, frames);
+        frames.send_in_order(node, (subject, bytes), now, |frame| {
+            if let Some(version) = required {
+                frame.record(&RecordMessage::Required { version });
+            }
+            frame.answer(id, &answer);
+        });
+    }
+
+    /// Reports the [deferrable](Caller::is_deferrable) reads for whose replies the apply stage has had
+    /// no room, each with about the size of that reply.
+    pub fn replies_deferred(&mut self, reads: Vec<(Caller, usize)>) {
+        for (caller, bytes) in reads {
+            if let Some(InternalCaller::Peer(node, id, _)) = self.internal.remove(caller.ticket) {
+                self.context.frames.to(node).answer(id, &ForwardedAnswer::Deferred(bytes));
+            }
+        }
     }
 }
 

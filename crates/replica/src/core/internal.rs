@@ -14,8 +14,8 @@ use crate::txn::messages::StepTicket;
 /// The recipient of an answer to an internal request.
 #[derive(Debug)]
 pub(super) enum InternalCaller {
-    /// A peer that forwarded the request.
-    Peer(NodeId, ForwardedId),
+    /// A peer that forwarded the request, and the bytes that it has granted for the reply.
+    Peer(NodeId, ForwardedId, usize),
     /// The caller whose request is the probe for its slot.
     Probe(Caller, Target),
     /// The clients blocked on this key of the group.

@@ -53,7 +53,7 @@ use crate::peer::{
 use crate::record::{EffectiveSettings, GossipedSettings, RecordCache};
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
 use crate::routed_request::{Returned, Routed};
-use crate::routing::{Forwarder, Router, WriteBatcher};
+use crate::routing::{Forwarder, ReplyWindows, Router, WriteBatcher};
 use crate::txn::contention::Contention;
 use crate::txn::messages::TxnOutput;
 use internal::InternalRequests;
@@ -150,6 +150,7 @@ pub struct Core {
     write_probes: write_probes::WriteProbes,
     router: Router,
     forwarder: Forwarder,
+    reply_windows: ReplyWindows,
     seen_frames: SeenFrames,
     internal: InternalRequests,
     blocked_clients: BlockedClients,
@@ -202,6 +203,7 @@ impl Core {
             write_probes: BTreeMap::new(),
             router: Router::default(),
             forwarder: Forwarder::default(),
+            reply_windows: ReplyWindows::default(),
             seen_frames: SeenFrames::default(),
             internal: InternalRequests::default(),
             blocked_clients: BlockedClients::default(),
@@ -329,6 +331,7 @@ impl Core {
                 PeerMessage::Response(forwarded_id, answer) => {
                     self.on_forwarded_answer(from, forwarded_id, answer)
                 }
+                PeerMessage::ReplyReceived(number) => self.reply_windows.acknowledge(from, number),
                 PeerMessage::Usage(groups) => self.receive_usage(groups),
                 PeerMessage::Lock(message) => self.on_lock_message(from, message),
                 PeerMessage::PauseIo => self.pause_local_io(),

@@ -33,7 +33,7 @@ use super::Core;
 use super::internal::InternalCaller;
 use crate::effect::Effect;
 use crate::group::{Group, SCRIPT_TIMEOUT, staging_time};
-use crate::peer::{ForwardedAnswer, RecordMessage, Subject};
+use crate::peer::ForwardedAnswer;
 use crate::routed_request::{ReturnReason, Returned, Routed, needs_leader, timeout_failure};
 use crate::routing::forwarding::InFlight;
 use crate::txn::messages::StepResult;
@@ -235,23 +235,8 @@ impl Core {
     fn answer_internal(&mut self, number: u64, answer: Response) {
         match self.internal.remove(number) {
             None => {}
-            Some(InternalCaller::Peer(node, forwarded_id)) => {
-                let answer = match answer {
-                    Response::Reply(reply) => {
-                        ForwardedAnswer::Numbered(self.internal.next_number(), reply)
-                    }
-                    Response::Failed(failure) => ForwardedAnswer::Failed(failure),
-                };
-                // A later answer that overtook this one would make the gateway repeat its read.
-                let subject = (Subject::Answer(forwarded_id), answer.bytes_max());
-                let frames = &mut self.context.frames;
-                let required = self.records.required_by(node, forwarded_id.boot_id, frames);
-                frames.send_in_order(node, subject, self.context.now, |frame| {
-                    required
-                        .into_iter()
-                        .for_each(|version| frame.record(&RecordMessage::Required { version }));
-                    frame.answer(forwarded_id, &answer)
-                });
+            Some(InternalCaller::Peer(node, forwarded_id, granted)) => {
+                self.answer_peer(node, forwarded_id, granted, answer);
             }
             Some(InternalCaller::Probe(caller, to)) => {
                 let is_served = matches!(answer, Response::Reply(_));
@@ -334,7 +319,7 @@ impl Core {
                 {
                     self.internal.insert(routed.caller.ticket, peer);
                 }
-                Some(InternalCaller::Peer(node, forwarded_id)) => {
+                Some(InternalCaller::Peer(node, forwarded_id, _)) => {
                     let answer = match reason {
                         ReturnReason::Closed(slot, slot_state) => {
                             ForwardedAnswer::Closed { slot, slot_state }
@@ -456,6 +441,7 @@ impl Core {
             self.expire_requests();
             self.resend_forwarded();
         }
+        self.grant_replies();
         for routed in self.router.take_retries(self.context.now) {
             self.route(routed);
         }
@@ -507,7 +493,7 @@ impl Core {
     /// Fails the requests that have timed out.
     fn expire_requests(&mut self) {
         let mut expired = self.router.take_expired(self.context.now);
-        let forwarded = self.forwarder.take_expired(self.context.now);
+        let forwarded = self.forwarder.take_expired(self.context.now, &self.config);
         expired.extend(forwarded.into_iter().map(InFlight::into_routed));
         for routed in expired {
             self.fail(routed.caller, timeout_failure(routed.attempts));

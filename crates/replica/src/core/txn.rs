@@ -78,7 +78,7 @@ impl Core {
                 self.answer_after_resolve(&groups, caller, answer);
             }
             TxnOutput::Queued(caller) => {
-                if let Some(&InternalCaller::Peer(node, forwarded_id)) =
+                if let Some(&InternalCaller::Peer(node, forwarded_id, _)) =
                     self.internal.get(caller.ticket)
                 {
                     self.context.frames.to(node).answer(forwarded_id, &ForwardedAnswer::Queued);

@@ -178,7 +178,7 @@ impl Core {
             };
             if !caller.is_internal() {
                 self.hint_no_effect(caller, id.0);
-            } else if let Some(&InternalCaller::Peer(node, forwarded_id)) =
+            } else if let Some(&InternalCaller::Peer(node, forwarded_id, _)) =
                 self.internal.get(caller.ticket)
             {
                 self.context

@@ -69,7 +69,9 @@ use writes::{PendingWrite, Writes};
 pub(crate) use coordinator::{QUEUED_MAX, SCRIPT_TIMEOUT};
 pub(crate) use retention::{LOG_PARTS, LogRetention};
 pub use writes::required_version;
-pub(crate) use writes::{BYTES_PER_RETRY_EXTENSION, is_valid_write, retry_weight, staging_time};
+pub(crate) use writes::{
+    BYTES_PER_RETRY_EXTENSION, is_valid_write, retry_weight, staging_time, transfer_time,
+};
 
 /// Timeouts and limits for a node's groups.
 #[derive(Clone, Debug)]

@@ -655,12 +655,15 @@ impl Group {
 pub(crate) fn staging_time(request: &RequestBody) -> Duration {
     match request {
         RequestBody::Write(write) if Proposal::is_large_restore(&write.proposal) => QUEUED_MAX,
-        RequestBody::Write(write) => {
-            let mebibytes = (write.proposal.len() >> 20) as u32;
-            STAGING_TIME_PER_MIB.saturating_mul(mebibytes).min(QUEUED_MAX)
-        }
+        RequestBody::Write(write) => transfer_time(write.proposal.len()),
         RequestBody::Read(_) => Duration::ZERO,
     }
+}
+
+/// Returns the time that a write or a reply of `bytes` adds to a timeout.
+pub(crate) fn transfer_time(bytes: usize) -> Duration {
+    let mebibytes = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
+    STAGING_TIME_PER_MIB.saturating_mul(mebibytes).min(QUEUED_MAX)
 }
 
 /// Returns the bytes by which a pending write delays resends. The weight of a large one is capped, or

@@ -7,7 +7,9 @@ use kontiki_types::{Epoch, GroupId, Slot};
 use kontiki_values::Reply;
 
 use super::gossip::put_boot_id;
-use super::{ANSWER, BootId, Frame, FrameBuilder, FrameError, PeerMessage, REQUEST};
+use super::{
+    ANSWER, BootId, Frame, FrameBuilder, FrameError, PeerMessage, REPLY_RECEIVED, REQUEST,
+};
 
 /// The maximum size of a forwarded reply, which must fit in one transport message with the rest of
 /// its frame. The limit on replies to clients is usually lower.
@@ -43,6 +45,8 @@ pub enum ForwardedRequest {
     Read(Bytes),
     /// An encoded proposal of a write.
     Write(Bytes),
+    /// The repetition of a read or write whose reply of this size was deferred.
+    Granted(usize, Box<ForwardedRequest>),
 }
 
 /// The answer to a forwarded request.
@@ -67,16 +71,26 @@ pub enum ForwardedAnswer {
     Queued,
     /// The reply, with a number that increases with each that the node sends.
     Numbered(u64, Reply),
+    /// The reply has about this size, and has found no room. The gateway must repeat the request.
+    Deferred(usize),
+    /// The reply follows in fragments. With those ahead of it, they have this many bytes.
+    InTransit(usize),
 }
 
-/// Reply size above which a read is cheaper to serve locally.
-const LARGE_REPLY_BYTES: usize = 16 << 10;
+/// Reply size above which a read is cheaper to serve locally, and flow control applies.
+pub(crate) const LARGE_REPLY_BYTES: usize = 16 << 10;
+
+/// Returns the size of a reply to a peer, if it is large enough to be deferred.
+pub fn large_reply_bytes(reply: &Reply) -> Option<usize> {
+    Some(encoded_size_max(reply)).filter(|bytes| *bytes > LARGE_REPLY_BYTES)
+}
 
 impl ForwardedAnswer {
     /// Returns whether the answer is so large that the gateway should read from its own replica
     /// instead.
     pub(crate) fn is_large(&self) -> bool {
-        self.bytes_max() > LARGE_REPLY_BYTES || matches!(self, Self::Failed(Failure::ReplyTooLarge))
+        self.bytes_max() > LARGE_REPLY_BYTES
+            || matches!(self, Self::Failed(Failure::ReplyTooLarge) | Self::Deferred(_))
     }
 
     /// Returns an upper bound on the encoded size of the reply, if there is one.
@@ -90,6 +104,7 @@ impl ForwardedAnswer {
 
 const READ: u8 = 1;
 const WRITE: u8 = 2;
+const GRANTED: u8 = 3;
 
 const REPLY: u8 = 1;
 const FAILED: u8 = 2;
@@ -98,6 +113,8 @@ const SENT_BACK: u8 = 4;
 const NOT_HERE: u8 = 5;
 const QUEUED: u8 = 6;
 const NUMBERED: u8 = 7;
+const DEFERRED: u8 = 8;
+const IN_TRANSIT: u8 = 9;
 
 const FROZEN: u8 = 1;
 const AWAY: u8 = 2;
@@ -109,17 +126,13 @@ impl FrameBuilder {
             out.extend_from_slice(&request.forwarded_id.number.to_be_bytes());
             out.extend_from_slice(&request.group.0.to_be_bytes());
             out.extend_from_slice(&request.wait_ms.to_be_bytes());
-            match &request.what {
-                ForwardedRequest::Read(read) => {
-                    out.push(READ);
-                    Some(read)
-                }
-                ForwardedRequest::Write(proposal) => {
-                    out.push(WRITE);
-                    Some(proposal)
-                }
-            }
+            Some(put_request(&request.what, out))
         });
+    }
+
+    /// Acknowledges a large reply to the request with this number.
+    pub(crate) fn reply_received(&mut self, number: u64) {
+        self.message(REPLY_RECEIVED, |out| out.extend_from_slice(&number.to_be_bytes()));
     }
 
     /// Adds an answer. A reply that no frame can hold is replaced by `Failure::ReplyTooLarge`.
@@ -150,6 +163,8 @@ impl FrameBuilder {
                 }
                 ForwardedAnswer::Retry => out.push(SENT_BACK),
                 ForwardedAnswer::Queued => out.push(QUEUED),
+                ForwardedAnswer::Deferred(bytes) => put_size(DEFERRED, *bytes, out),
+                ForwardedAnswer::InTransit(bytes) => put_size(IN_TRANSIT, *bytes, out),
                 ForwardedAnswer::NotHere(epoch) => {
                     out.push(NOT_HERE);
                     let epoch = epoch.map_or(0, |epoch| epoch.0.saturating_add(1));
@@ -188,6 +203,25 @@ fn encoded_size_max(reply: &Reply) -> usize {
         }
 }
 
+/// Appends the head of a request, and returns the encoded read or write.
+fn put_request<'a>(request: &'a ForwardedRequest, out: &mut Vec<u8>) -> &'a Bytes {
+    let (kind, encoded) = match request {
+        ForwardedRequest::Read(read) => (READ, read),
+        ForwardedRequest::Write(proposal) => (WRITE, proposal),
+        ForwardedRequest::Granted(bytes, request) => {
+            put_size(GRANTED, *bytes, out);
+            return put_request(request, out);
+        }
+    };
+    out.push(kind);
+    encoded
+}
+
+fn put_size(kind: u8, bytes: usize, out: &mut Vec<u8>) {
+    out.push(kind);
+    out.extend_from_slice(&u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes());
+}
+
 fn put_failure(failure: Failure, out: &mut Vec<u8>) {
     let number = Failure::ALL.iter().position(|&known| known == failure).unwrap_or(0);
     out.extend([FAILED, number as u8]);
@@ -198,13 +232,19 @@ impl Frame {
         let forwarded_id = self.forwarded_id(end)?;
         let group = GroupId(self.u32(end)?);
         let wait_ms = self.u32(end)?;
-        let kind = self.u8(end)?;
+        let (granted, kind) = match self.u8(end)? {
+            GRANTED => (Some(self.u32(end)? as usize), self.u8(end)?),
+            kind => (None, kind),
+        };
         let bytes = self.bytes.slice(self.offset..end);
-        let body = match kind {
+        let mut body = match kind {
             READ => ForwardedRequest::Read(bytes),
             WRITE => ForwardedRequest::Write(bytes),
             _ => return self.malformed("unknown kind of request"),
         };
+        if let Some(bytes) = granted {
+            body = ForwardedRequest::Granted(bytes, Box::new(body));
+        }
         Ok(PeerMessage::Request(Forwarded { forwarded_id, group, wait_ms, what: body }))
     }
 
@@ -236,6 +276,8 @@ impl Frame {
             }
             SENT_BACK => ForwardedAnswer::Retry,
             QUEUED => ForwardedAnswer::Queued,
+            DEFERRED => ForwardedAnswer::Deferred(self.u32(end)? as usize),
+            IN_TRANSIT => ForwardedAnswer::InTransit(self.u32(end)? as usize),
             NOT_HERE => ForwardedAnswer::NotHere(self.u64(end)?.checked_sub(1).map(Epoch)),
             _ => return self.malformed("unknown kind of answer"),
         };

@@ -3,8 +3,8 @@
 //! The sender waits for each fragment's acknowledgement, so heartbeats never queue behind more than
 //! one. A transfer that stalls despite retransmissions is a lost frame.
 //!
-//! Other messages overtake a transfer, except for those that must keep their order with a reply or a
-//! pub/sub message. These *followers* are sent behind its last fragment.
+//! Other messages overtake a transfer, except for those that must keep their order with a pub/sub
+//! message. These *followers* are sent behind its last fragment.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -30,6 +30,9 @@ const MESSAGE_FRAGMENTS_MAX: usize = 64;
 /// The bytes that wait for one peer, from which further frames are dropped. Pub/sub messages are never
 /// sent again, so they have this much room to themselves.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
+
+/// The same for replies, which are counted apart. Their windows keep them far below it.
+const REPLY_QUEUE_BYTES_MAX: usize = 256 << 20;
 
 /// The most frames that follow one transfer. Further messages overtake it.
 const FOLLOWERS_MAX: usize = 64;
@@ -59,9 +62,23 @@ tagged!(Fragment, "fragment", {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     Write((ClientId, Seq)),
+    /// A reply under flow control.
+    Reply(ForwardedId),
+    /// A reply to 0.6.0, which has followers.
     Answer(ForwardedId),
     Message,
     Events(GroupId),
+}
+
+impl Subject {
+    /// Returns the number and the size of the part of a peer's queue in which such frames wait.
+    fn room(self) -> (u8, usize) {
+        match self {
+            Self::Write(_) | Self::Answer(_) | Self::Events(_) => (0, QUEUE_BYTES_MAX),
+            Self::Message => (1, QUEUE_BYTES_MAX),
+            Self::Reply(_) => (2, REPLY_QUEUE_BYTES_MAX),
+        }
+    }
 }
 
 /// Something to send to a peer.
@@ -141,9 +158,8 @@ impl Transfers {
         let queue = self.outgoing.entry(to).or_default();
         // The frame may have arrived once its last fragment is in flight, so this may be a retry.
         let is_queued = |it: &Outgoing| it.subject == subject && it.in_flight.end < it.len();
-        let shares_room =
-            |it: &&Outgoing| (it.subject == Subject::Message) == (subject == Subject::Message);
-        if queue.iter().filter(shares_room).map(Outgoing::len).sum::<usize>() >= QUEUE_BYTES_MAX
+        let shares_room = |it: &&Outgoing| it.subject.room() == subject.room();
+        if queue.iter().filter(shares_room).map(Outgoing::len).sum::<usize>() >= subject.room().1
             || subject != Subject::Message && queue.iter().any(is_queued)
         {
             return;

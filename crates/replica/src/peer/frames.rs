@@ -32,6 +32,11 @@ impl Default for Frames {
 }
 
 impl Frames {
+    /// Returns the size above which a message is sent in fragments.
+    pub(crate) fn large_bytes(&self) -> usize {
+        self.large_bytes
+    }
+
     /// Returns the builder for the next message to `node`.
     pub(crate) fn to(&mut self, node: NodeId) -> &mut FrameBuilder {
         let builder = self.builders.entry(node).or_default();

@@ -39,7 +39,8 @@ use crate::txn::messages::LockMessage;
 
 pub(crate) use events::{CursorReport, EventBatch, EventMessage, Horizon};
 pub(crate) use feed::{ChangeReport, FeedMessage};
-pub use forwarded::{Forwarded, ForwardedAnswer, ForwardedId, ForwardedRequest};
+pub(crate) use forwarded::LARGE_REPLY_BYTES;
+pub use forwarded::{Forwarded, ForwardedAnswer, ForwardedId, ForwardedRequest, large_reply_bytes};
 pub(crate) use fragments::{Fragment, Subject};
 pub(crate) use frames::Frames;
 pub use gossip::{BootId, EventSetting, Gossip, Leaderships, LedGroup, LimitSetting};
@@ -89,6 +90,8 @@ pub enum PeerMessage {
     Request(Forwarded),
     /// The answer to a forwarded request.
     Response(ForwardedId, ForwardedAnswer),
+    /// The acknowledgement of the large reply to the sender's request with this number.
+    ReplyReceived(u64),
     /// A request to pause background I/O briefly for a migration's cutover.
     PauseIo,
     /// Recent request counts per slot at the sender.
@@ -161,6 +164,7 @@ const FRAGMENT: u8 = 19;
 const FEED: u8 = 20;
 const RECORD: u8 = 21;
 const EVENTS: u8 = 22;
+const REPLY_RECEIVED: u8 = 23;
 
 /// The version of the encoding of membership messages.
 const MEMBERSHIP_FORMAT: u8 = 1;
@@ -458,6 +462,7 @@ impl Frame {
             CONFIGURATION => self.configuration(end)?,
             REQUEST => self.request(end)?,
             ANSWER => self.answer(end)?,
+            REPLY_RECEIVED => PeerMessage::ReplyReceived(self.u64(end)?),
             IO_PAUSE => PeerMessage::PauseIo,
             LOAD => PeerMessage::SlotLoad(self.load(end)?),
             PUBLISHED => self.published(end)?,
@@ -655,6 +660,8 @@ mod tests {
             ForwardedAnswer::Closed { slot, slot_state: SlotState::Frozen },
             ForwardedAnswer::Closed { slot, slot_state: SlotState::Away },
             ForwardedAnswer::Retry,
+            ForwardedAnswer::Deferred(20 << 20),
+            ForwardedAnswer::InTransit(40 << 20),
             ForwardedAnswer::NotHere(None),
             ForwardedAnswer::NotHere(Some(Epoch(4))),
         ]

@@ -7,6 +7,11 @@
 //! loses its replica forwards the writes that may be in a log. Each forwarded request has a number
 //! that is scoped to the gateway's boot, so late answers from before a restart are ignored.
 //!
+//! # Large replies
+//! A request whose reply a replica has [deferred](super::reply_window) waits here for its grant. It is
+//! waiting for other clients, not for a majority, so a client's request does not time out meanwhile.
+//! If a granted request fails, those that wait for the same replica start over, with their timeouts.
+//!
 //! # Disk-bound reads
 //! Any replica can serve a read, but then all nodes cache the same rows. When the data far exceeds
 //! the caches, nodes that lead groups instead forward each read to the group's leader, which
@@ -18,9 +23,9 @@
 //! # Order of reads
 //! A connection takes the order in which the answers to its pipelined reads arrive for the order in
 //! which they were executed. That holds only for answers from one replica that arrive in order. A
-//! forwarded read is therefore repeated if a client has received a later answer since it was sent,
-//! or one from another replica. Otherwise its answer is delivered, and the reads that are pending at
-//! the local replica start over.
+//! forwarded read is therefore repeated if its connection has received a later answer since it was
+//! sent, or one from another replica. Otherwise its answer is delivered, and the reads that are pending
+//! at the local replica start over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,13 +35,27 @@ use kontiki_routing::{RequestBody, Target};
 use kontiki_shard::Configuration;
 use kontiki_types::{GroupId, Instant, NodeId};
 
+use super::reply_window::{ReplyLimits, delivery_timeout, is_covered, size_class};
 use crate::cluster::{GossipState, Nodes};
-use crate::group::{BYTES_PER_RETRY_EXTENSION, GroupConfig, QUEUED_MAX, retry_weight};
-use crate::peer::{Forwarded, ForwardedId, ForwardedRequest, Frames};
+use crate::group::{
+    BYTES_PER_RETRY_EXTENSION, GroupConfig, QUEUED_MAX, retry_weight, staging_time,
+};
+use crate::peer::{BootId, Forwarded, ForwardedId, ForwardedRequest, Frames};
 use crate::routed_request::{ReturnReason, Returned, Routed, remove_matching};
 
 /// How long a node serves reads locally after a large reply.
 const LOCAL_READS_DURATION: Duration = Duration::from_secs(1);
+
+/// The connection of all native calls, which are independent of each other.
+const NATIVE_CONNECTION: u64 = 0;
+
+/// What the gateway knows of a request's reply, with its size.
+#[derive(Clone, Copy, Debug)]
+enum ReplyState {
+    Unknown,
+    Deferred(usize),
+    Granted(usize),
+}
 
 /// A request that was forwarded to another node.
 #[derive(Debug)]
@@ -52,9 +71,49 @@ pub(crate) struct InFlight {
     retry_at: Instant,
     /// The time after which the deadline is no longer extended, once the leader has queued the write.
     queued_until: Option<Instant>,
+    reply: ReplyState,
 }
 
 impl InFlight {
+    /// Returns the window that a grant of `bytes` uses. Writes and the node's own requests have separate
+    /// ones, since their completion records and locks do not last.
+    fn window(&self, bytes: usize) -> (Option<NodeId>, u32, bool) {
+        (self.sent_to, size_class(bytes), self.is_read() && !self.routed.caller.is_in_event_loop())
+    }
+
+    /// Restarts a client's timeout at `from`. The node's own requests keep their deadlines.
+    fn restart_timeout(&mut self, from: Instant, config: &GroupConfig) {
+        if !self.routed.caller.is_in_event_loop() {
+            let timeout = config.request_timeout + staging_time(&self.routed.request);
+            self.routed.deadline = self.routed.deadline.max(from + timeout);
+        }
+    }
+
+    /// Sends the request to its node, with its grant if it has one.
+    fn transmit(&mut self, id: ForwardedId, now: Instant, frames: &mut Frames) {
+        let Some(to) = self.sent_to else { return };
+        let mut body = match &self.routed.request {
+            RequestBody::Read(read) => encode_read(read),
+            RequestBody::Write(write) => {
+                self.routed.attempts += 1;
+                ForwardedRequest::Write(write.proposal.clone())
+            }
+        };
+        if let ReplyState::Granted(bytes) = self.reply {
+            body = ForwardedRequest::Granted(bytes, Box::new(body));
+        }
+        let wait_ms = self.routed.deadline.since(now).as_millis();
+        let wait_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX);
+        let message = Forwarded { forwarded_id: id, group: self.group, wait_ms, what: body };
+        match &self.routed.request {
+            RequestBody::Read(_) => frames.to(to).request(&message),
+            RequestBody::Write(write) => {
+                let write = ((write.client, write.seq), &write.proposal[..]);
+                frames.forward_write(to, write, now, |frame| frame.request(&message));
+            }
+        }
+    }
+
     pub(crate) fn group(&self) -> GroupId {
         self.group
     }
@@ -97,10 +156,15 @@ pub(crate) struct Forwarder {
     reads_are_slow: bool,
     /// End of the period in which reads are not forwarded to leaders for cache locality.
     local_reads_until: Instant,
-    /// When each node last answered an [ordered](crate::routed_request::is_ordered) read of a group,
-    /// and the number of that answer.
-    answered_at: BTreeMap<(GroupId, NodeId), (Instant, u64)>,
+    /// When each node last answered a reader's [ordered](crate::routed_request::is_ordered) read, and
+    /// the number of that answer. Answers older than all requests are dropped.
+    answered_at: BTreeMap<(Reader, NodeId), (Instant, u64)>,
+    /// Whether some replies may be deferred.
+    has_deferred: bool,
 }
+
+/// A connection, and a group that it reads.
+type Reader = (u64, GroupId);
 
 impl Forwarder {
     pub(crate) fn len(&self) -> usize {
@@ -122,6 +186,7 @@ impl Forwarder {
             tries: 0,
             retry_at,
             queued_until: None,
+            reply: ReplyState::Unknown,
         };
         self.requests.insert(number, request);
     }
@@ -149,28 +214,97 @@ impl Forwarder {
     ) {
         let Some(request) = self.requests.get_mut(&id.number) else { return };
         request.tries += 1;
-        request.sent_to = to;
-        let Some(to) = to else {
-            request.retry_at = now + config.retry_interval;
+        request.retry_at = now + to.map_or(config.retry_interval, |_| config.retry_after);
+        let replica = (request.group, std::mem::replace(&mut request.sent_to, to));
+        let before = std::mem::replace(&mut request.reply, ReplyState::Unknown);
+        request.transmit(id, now, frames);
+        // The replica may have lost its majority, and each waiting request would find that out in turn.
+        if let ReplyState::Granted(_) = before {
+            for other in self.requests.values_mut().filter(|it| (it.group, it.sent_to) == replica) {
+                if let ReplyState::Deferred(_) = other.reply {
+                    other.retry_at = now;
+                }
+            }
+        }
+    }
+
+    /// Queues a request whose reply of `bytes` a node has deferred.
+    pub(crate) fn on_deferred(
+        &mut self,
+        number: u64,
+        from: NodeId,
+        bytes: usize,
+        now: Instant,
+        config: &GroupConfig,
+    ) {
+        let Some(request) = self.requests.get_mut(&number) else { return };
+        match request.reply {
+            // These answer an earlier attempt.
+            ReplyState::Deferred(_) => return,
+            ReplyState::Granted(granted) if is_covered(bytes, granted) => return,
+            ReplyState::Unknown | ReplyState::Granted(_) => {}
+        }
+        (request.reply, request.sent_to) = (ReplyState::Deferred(bytes), Some(from));
+        request.retry_at = Instant::MAX;
+        request.restart_timeout(now, config);
+        self.has_deferred = true;
+    }
+
+    /// Allows a reply the time to arrive, behind `bytes` of fragments.
+    pub(crate) fn on_in_transit(
+        &mut self,
+        number: u64,
+        from: NodeId,
+        bytes: usize,
+        now: Instant,
+        config: &GroupConfig,
+    ) {
+        let Some(request) = self.requests.get_mut(&number) else { return };
+        if let ReplyState::Unknown = request.reply {
+            request.sent_to = Some(from);
+        }
+        let due = now + delivery_timeout(bytes, config);
+        request.retry_at = request.retry_at.max(due);
+        request.restart_timeout(due, config);
+    }
+
+    pub(crate) fn has_deferred(&self) -> bool {
+        self.has_deferred
+    }
+
+    /// Repeats the deferred requests whose windows have room, oldest first.
+    pub(crate) fn grant(
+        &mut self,
+        boot_id: BootId,
+        limits: ReplyLimits,
+        now: Instant,
+        config: &GroupConfig,
+        frames: &mut Frames,
+    ) {
+        if !std::mem::take(&mut self.has_deferred) {
             return;
-        };
-        request.retry_at = now + config.retry_after;
-        let body = match &request.routed.request {
-            RequestBody::Read(read) => encode_read(read),
-            RequestBody::Write(write) => {
-                request.routed.attempts += 1;
-                ForwardedRequest::Write(write.proposal.clone())
+        }
+        // Recounting is linear, but no way in which a request ends can leak its grant.
+        let mut windows: BTreeMap<_, usize> = BTreeMap::new();
+        for request in self.requests.values() {
+            if let ReplyState::Granted(bytes) = request.reply {
+                *windows.entry(request.window(bytes)).or_default() += bytes;
             }
-        };
-        let wait_ms = request.routed.deadline.since(now).as_millis();
-        let wait_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX);
-        let message = Forwarded { forwarded_id: id, group: request.group, wait_ms, what: body };
-        match &request.routed.request {
-            RequestBody::Read(_) => frames.to(to).request(&message),
-            RequestBody::Write(write) => {
-                let write = ((write.client, write.seq), &write.proposal[..]);
-                frames.forward_write(to, write, now, |frame| frame.request(&message));
+        }
+        for (&number, request) in &mut self.requests {
+            let ReplyState::Deferred(bytes) = request.reply else { continue };
+            let used = windows.entry(request.window(bytes)).or_default();
+            let fits = limits.fits(*used, bytes);
+            // One that does not fit counts too, so that no later one overtakes it.
+            *used = used.saturating_add(bytes);
+            if !fits {
+                self.has_deferred = true;
+                continue;
             }
+            request.reply = ReplyState::Granted(bytes);
+            request.retry_at = now + delivery_timeout(bytes.max(limits.window_bytes), config);
+            request.restart_timeout(request.retry_at, config);
+            request.transmit(ForwardedId { boot_id, number }, now, frames);
         }
     }
 
@@ -196,17 +330,24 @@ impl Forwarder {
         !request.tries.is_multiple_of(peer_count.max(1)) && request.sent_to.is_some()
     }
 
-    /// Returns the requests that have gone unanswered for too long.
-    pub(crate) fn overdue(&self, now: Instant, retry_after: Duration) -> Vec<u64> {
-        let size = |request: &InFlight| match &request.routed.request {
-            RequestBody::Write(write) => retry_weight(&write.proposal),
-            RequestBody::Read(_) => 0,
-        };
-        // Large writes take longer, and resending them would only add to the load.
-        let bytes: usize = self.requests.values().map(size).sum();
-        let factor = u32::try_from(bytes / BYTES_PER_RETRY_EXTENSION).unwrap_or(u32::MAX);
-        let grace = retry_after.saturating_mul(factor);
-        self.select(|request| request.retry_at + grace <= now)
+    /// Returns the requests that have gone unanswered for too long, or await a large reply from a node
+    /// that is down.
+    pub(crate) fn overdue(&self, nodes: &Nodes, now: Instant, retry_after: Duration) -> Vec<u64> {
+        // Large writes take longer, and resending them would only add to their node's load.
+        let mut pending: BTreeMap<Option<NodeId>, usize> = BTreeMap::new();
+        for request in self.requests.values() {
+            if let RequestBody::Write(write) = &request.routed.request {
+                *pending.entry(request.sent_to).or_default() += retry_weight(&write.proposal);
+            }
+        }
+        self.select(|request| {
+            if request.retry_at > now + retry_after {
+                return request.sent_to.is_some_and(|node| !nodes.is_alive(node, now));
+            }
+            let bytes = pending.get(&request.sent_to).copied().unwrap_or(0);
+            let factor = u32::try_from(bytes / BYTES_PER_RETRY_EXTENSION).unwrap_or(u32::MAX);
+            request.retry_at + retry_after.saturating_mul(factor) <= now
+        })
     }
 
     /// Makes the requests for the affected groups start over with the leader, unless `leader` has
@@ -239,30 +380,39 @@ impl Forwarder {
         })
     }
 
-    /// Removes the requests that have timed out.
-    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<InFlight> {
+    /// Removes the requests that have timed out, and the answers that no request can have as a rival.
+    pub(crate) fn take_expired(&mut self, now: Instant, config: &GroupConfig) -> Vec<InFlight> {
+        let mut oldest = Instant::MAX;
+        for request in self.requests.values_mut() {
+            oldest = oldest.min(request.since);
+            if let ReplyState::Deferred(_) = request.reply {
+                request.restart_timeout(now, config);
+            }
+        }
+        self.answered_at.retain(|_, (at, _)| *at >= oldest);
         self.take(|request| request.routed.deadline <= now)
     }
 
-    /// Returns when an ordered read of `group` last got an answer that may be newer than the answer
-    /// `number` of `node`.
+    /// Returns when a reader last got an answer that may be newer than the answer `number` of `node`.
     pub(crate) fn last_rival_answer(
         &self,
-        group: GroupId,
+        reader: Reader,
         (node, number): (NodeId, u64),
     ) -> Option<Instant> {
-        let answers = self.answered_at.range((group, NodeId(0))..=(group, NodeId(u64::MAX)));
+        let answers = self.answered_at.range((reader, NodeId(0))..=(reader, NodeId(u64::MAX)));
         let rivals = answers.filter(|((_, other), (_, last))| *other != node || *last > number);
         rivals.map(|(_, (at, _))| *at).max()
     }
 
     pub(crate) fn record_answer(
         &mut self,
-        group: GroupId,
+        reader: Reader,
         (node, number): (NodeId, u64),
         now: Instant,
     ) {
-        self.answered_at.insert((group, node), (now, number));
+        if reader.0 != NATIVE_CONNECTION {
+            self.answered_at.insert((reader, node), (now, number));
+        }
     }
 
     pub(crate) fn reads_are_slow(&self) -> bool {

@@ -6,6 +6,7 @@ mod change_feed;
 mod configurations;
 mod drain;
 mod gossip;
+mod large_replies;
 mod notifications;
 mod publications;
 mod pubsub;

@@ -87,6 +87,8 @@ pub struct World {
     in_flight: Vec<(Instant, NodeId, NodeId, Bytes)>,
     /// Nodes that are partitioned from all others.
     pub partitioned: BTreeSet<NodeId>,
+    /// A node whose frames take this long in both directions.
+    pub distant: Option<(NodeId, Duration)>,
     /// Nodes whose apply stage is stalled, and their deferred effects.
     stalled: BTreeSet<NodeId>,
     deferred: Vec<(NodeId, Effect)>,
@@ -134,6 +136,7 @@ impl World {
             partitioned: BTreeSet::new(),
             stalled: BTreeSet::new(),
             deferred: Vec::new(),
+            distant: None,
             loss_interval: 0,
             duplicate_interval: 0,
             omits_verdicts: false,
@@ -395,11 +398,13 @@ impl World {
         if self.loss_interval > 0 && self.frames.is_multiple_of(self.loss_interval) {
             return;
         }
+        let distant = self.distant.filter(|(node, _)| [from, to].contains(node));
+        let delay = distant.map_or(DELAY, |(_, delay)| delay);
         if self.duplicate_interval > 0 && self.frames.is_multiple_of(self.duplicate_interval) {
-            let late = self.now + 3 * DELAY;
+            let late = self.now + 3 * delay;
             self.in_flight.push((late, from, to, frame.clone()));
         }
-        self.in_flight.push((self.now + DELAY, from, to, frame));
+        self.in_flight.push((self.now + delay, from, to, frame));
     }
 
     /// Stalls a node's apply stage.
@@ -516,12 +521,23 @@ impl World {
 
     /// Submits a client request at `node`, and returns its ticket.
     pub fn request(&mut self, node: u64, to: Target, request: RequestBody) -> u64 {
+        self.request_on(node, 1, to, request)
+    }
+
+    /// Like [`World::request`], on a given connection.
+    pub fn request_on(
+        &mut self,
+        node: u64,
+        connection: u64,
+        to: Target,
+        request: RequestBody,
+    ) -> u64 {
         let (now, wall) = (self.now, self.wall());
         let node = self.node(node);
         let ticket = node.next_ticket;
         node.next_ticket += 1;
         node.core.set_time(now, wall);
-        node.core.request(to, Caller { connection: 1, ticket }, request);
+        node.core.request(to, Caller { connection, ticket }, request);
         ticket
     }
 

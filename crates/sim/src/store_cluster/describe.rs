@@ -31,6 +31,7 @@ fn peer_message(from: NodeId, to: NodeId, message: &PeerMessage) -> Option<Strin
             let kind = match request.what {
                 ForwardedRequest::Read(_) => "read",
                 ForwardedRequest::Write(_) => "write",
+                ForwardedRequest::Granted(..) => "granted",
             };
             (&request.group, format!("Request id={} {kind}", request.forwarded_id.number))
         }
