@@ -13,6 +13,7 @@ mod cross_group;
 mod disconnects;
 mod functions;
 mod http_requests;
+mod isolation;
 mod large_values;
 mod later_commands;
 mod long_writes;

@@ -139,7 +139,7 @@ fn unread_replies_share_their_bytes_and_a_limit() {
 fn stalled_requests_lose_their_memory_to_other_clients() {
     assert_growth_below(80, |cluster| {
         let value = "x".repeat(20_000);
-        let mut stalled: Vec<Client> = (0..250).map(|_| cluster.client(0)).collect();
+        let mut stalled: Vec<Client> = (0..400).map(|_| cluster.client(0)).collect();
         for client in &mut stalled {
             client
                 .send(format!("*2\r\n$4\r\nECHO\r\n$200000\r\n{value}").as_bytes())
@@ -148,7 +148,7 @@ fn stalled_requests_lose_their_memory_to_other_clients() {
         assert_eq!(cluster.client(0).text(&["PING"]), "PONG");
         assert!(cluster.client(0).text(&["ECHO", &value]) == value);
         until("an eviction", || {
-            (cluster.client(0).text(&["CLIENT", "LIST"]).lines().count() < 250).then_some(())
+            (cluster.client(0).text(&["CLIENT", "LIST"]).lines().count() < 400).then_some(())
         });
     });
 }
