@@ -83,9 +83,10 @@ impl Connection {
             attempt.each_key(&mut |key| slots.push(Slot::of(key)));
         }
         let first = slots.first().copied().unwrap_or_default();
+        let is_read = blocking.attempts.iter().all(|attempt| matches!(attempt, Parsed::Read(_)));
         if slots.iter().all(|slot| *slot == first)
             && !is_asking
-            && let Some(moved) = self.cluster.redirect(first, false, &routing, host)
+            && let Some(moved) = self.cluster.redirect(first, is_read, &routing, host)
         {
             return DispatchStep::Reply(moved);
         }
@@ -95,7 +96,7 @@ impl Connection {
         }
         let may_span = routing.is_sharded() && host.cross_slot() == CrossSlot::Allow;
         let blocked = Blocked::new(self.client(), blocking, &routing, may_span);
-        if blocked.attempts.iter().any(|attempt| matches!(attempt, Parsed::Write(_))) {
+        if !is_read {
             slots.into_iter().for_each(|slot| self.cluster.record_write(&routing, slot));
         }
         DispatchStep::Blocking(Box::new(blocked))

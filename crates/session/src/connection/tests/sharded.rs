@@ -231,6 +231,17 @@ fn asking_and_readonly_prevent_redirects() {
 }
 
 #[test]
+fn readonly_replica_serves_blocking_reads() {
+    let mut client = Client::with(host());
+    client.reply("READONLY");
+    for pop in ["BLPOP a 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS a >"] {
+        assert_eq!(client.reply(pop), "-MOVED 15495 10.0.0.3:7000\r\n");
+    }
+    client.send("XREAD BLOCK 0 STREAMS a $");
+    assert_eq!((client.output(), client.requests.len()), (String::new(), 1));
+}
+
+#[test]
 fn redirect_setting_overrides_client() {
     let mut client = Client::with(FakeHost { redirect: Redirect::Always, ..host() });
     assert_eq!(client.reply("GET a"), "-MOVED 15495 10.0.0.3:7000\r\n");
