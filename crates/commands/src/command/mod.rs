@@ -69,6 +69,7 @@ use txn::keyspace_read::KeyspaceStep;
 use txn::legacy_v2::TxnStep;
 use txn::protocol::Step;
 
+pub use dispatch::demand::Demand;
 pub use dispatch::execute::not_sharded_error;
 pub use dispatch::log_format::CommandList;
 pub use dispatch::queue_use::QueueUse;

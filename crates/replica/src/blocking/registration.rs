@@ -16,12 +16,16 @@ use kontiki_values::Reply;
 
 use crate::peer::ForwardedAnswer;
 
-/// The number of woken clients that are remembered. The reservations of others time out.
-const WOKEN_MAX: usize = 1024;
+/// How many woken clients are remembered, and for how long. The leader drops the others by itself.
+const WOKEN_MAX: usize = 1 << 16;
+const WOKEN_LIFETIME: Duration = Duration::from_secs(1);
 
 /// Interval at which registrations are refreshed, in case the leader dropped one or a message was
 /// lost.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The microseconds to which the time of a refresh is rounded up, so that refreshes share frames.
+const REFRESH_RESOLUTION_MICROS: u64 = 100_000;
 
 #[derive(Debug)]
 struct BlockedClient {
@@ -46,9 +50,11 @@ pub(crate) struct BlockedClients {
     numbers: BTreeMap<Caller, u64>,
     /// The registrations of recently woken clients. A client whose attempt goes to another group's
     /// log cancels its registration afterwards, to release the element that it has reserved.
-    woken: VecDeque<(Caller, (u64, GroupId, NodeId))>,
-    /// Earliest time at which a registration may be due.
-    poll_at: Option<Instant>,
+    woken: BTreeMap<Caller, (u64, GroupId, NodeId)>,
+    /// The callers in `woken`, and some that have left it, with the times at which they expire.
+    woken_until: VecDeque<(Instant, Caller)>,
+    /// The clients by their `retry_at`.
+    retries: BTreeSet<(Instant, u64)>,
 }
 
 impl BlockedClients {
@@ -60,9 +66,9 @@ impl BlockedClients {
         self.clients.contains_key(&number)
     }
 
-    /// Returns when [`BlockedClients::poll`] next has work to do.
+    /// Returns when the next registration is [due](BlockedClients::due).
     pub(crate) fn deadline(&self) -> Instant {
-        self.poll_at.unwrap_or(Instant::MAX)
+        self.retries.first().map_or(Instant::MAX, |(at, _)| *at)
     }
 
     /// Adds a client that is not registered with any leader yet.
@@ -86,15 +92,22 @@ impl BlockedClients {
         };
         self.clients.insert(number, client);
         self.numbers.insert(caller, number);
+        self.retries.insert((now, number));
     }
 
     /// Removes a client. If it was registered, returns its request number, group and leader.
     pub(crate) fn cancel(&mut self, caller: Caller) -> Option<(u64, GroupId, NodeId)> {
-        let Some(number) = self.numbers.remove(&caller) else {
-            let at = self.woken.iter().rposition(|(woken, _)| *woken == caller)?;
-            return self.woken.remove(at).map(|(_, registration)| registration);
-        };
-        let (group, leader) = self.clients.remove(&number)?.registered_at?;
+        match self.numbers.get(&caller) {
+            Some(&number) => self.remove(number),
+            None => self.woken.remove(&caller),
+        }
+    }
+
+    fn remove(&mut self, number: u64) -> Option<(u64, GroupId, NodeId)> {
+        let client = self.clients.remove(&number)?;
+        self.numbers.remove(&client.caller);
+        self.retries.remove(&(client.retry_at, number));
+        let (group, leader) = client.registered_at?;
         Some((number, group, leader))
     }
 
@@ -111,12 +124,11 @@ impl BlockedClients {
         leader: Option<(GroupId, NodeId)>,
         retry_at: Instant,
     ) -> Option<&Read> {
-        self.schedule(retry_at);
+        self.schedule(number, retry_at);
         let client = self.clients.get_mut(&number)?;
         client.registered_at = leader;
         client.tries += 1;
         client.is_rejected = false;
-        client.retry_at = retry_at;
         Some(&client.read)
     }
 
@@ -140,44 +152,44 @@ impl BlockedClients {
         let caller = client.caller;
         match answer {
             ForwardedAnswer::Reply(Reply::Nil) => {
+                let is_first = !std::mem::replace(&mut client.is_acknowledged, true);
                 // A later rejection may have overtaken this acknowledgement.
                 if !client.is_rejected {
-                    (client.tries, client.retry_at) = (0, now + REFRESH_INTERVAL);
+                    client.tries = 0;
+                    let at = (now + REFRESH_INTERVAL).0.next_multiple_of(REFRESH_RESOLUTION_MICROS);
+                    self.schedule(number, Instant(at));
                 }
-                let is_first = !std::mem::replace(&mut client.is_acknowledged, true);
                 is_first.then_some((caller, Reply::Nil))
             }
             ForwardedAnswer::Reply(Reply::Integer(attempt)) => {
-                if let Some((group, leader)) = client.registered_at {
-                    self.woken.drain(..self.woken.len().saturating_sub(WOKEN_MAX));
-                    self.woken.push_back((caller, (number, group, leader)));
+                if let Some(registration) = self.remove(number) {
+                    self.remember_woken(caller, registration, now);
                 }
-                self.clients.remove(&number);
-                self.numbers.remove(&caller);
                 Some((caller, Reply::Integer(*attempt)))
             }
             // The node is not the leader, or its wait queue is full.
             _ => {
                 client.is_rejected = true;
-                client.retry_at = now + retry_interval;
-                self.schedule(now + retry_interval);
+                self.schedule(number, now + retry_interval);
                 None
             }
         }
     }
 
-    /// Returns the clients whose registration must be repeated, or `None` before the deadline. Call
-    /// [`BlockedClients::reschedule`] after repeating them.
-    pub(crate) fn poll(&mut self, now: Instant) -> Option<Vec<u64>> {
-        self.poll_at.take_if(|at| *at <= now)?;
-        Some(self.select(|client| client.retry_at <= now))
+    fn remember_woken(&mut self, caller: Caller, at: (u64, GroupId, NodeId), now: Instant) {
+        while let Some(&(until, oldest)) = self.woken_until.front()
+            && (until <= now || self.woken_until.len() >= WOKEN_MAX)
+        {
+            self.woken_until.pop_front();
+            self.woken.remove(&oldest);
+        }
+        self.woken.insert(caller, at);
+        self.woken_until.push_back((now + WOKEN_LIFETIME, caller));
     }
 
-    /// Schedules the next poll for the earliest retry.
-    pub(crate) fn reschedule(&mut self) {
-        if let Some(at) = self.clients.values().map(|client| client.retry_at).min() {
-            self.schedule(at);
-        }
+    /// Returns the clients whose registration must be repeated.
+    pub(crate) fn due(&self, now: Instant) -> Vec<u64> {
+        self.retries.iter().map_while(|&(at, number)| (at <= now).then_some(number)).collect()
     }
 
     /// Returns the clients that are registered with one of `groups`, or with no group.
@@ -195,7 +207,52 @@ impl BlockedClients {
         selected.map(|(&number, _)| number).collect()
     }
 
-    fn schedule(&mut self, at: Instant) {
-        self.poll_at = Some(self.deadline().min(at));
+    /// Sets the time of a client's next registration.
+    fn schedule(&mut self, number: u64, at: Instant) {
+        if let Some(client) = self.clients.get_mut(&number) {
+            self.retries.remove(&(std::mem::replace(&mut client.retry_at, at), number));
+            self.retries.insert((at, number));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_routing::FIRST_GROUP;
+
+    use super::*;
+
+    const CLIENTS: u64 = 5000;
+
+    fn caller(number: u64) -> Caller {
+        Caller { connection: number, ticket: 1 }
+    }
+
+    /// Registers one client per interval, and gives each the leader's `answer`.
+    fn answered(answer: Reply, interval_micros: u64) -> BlockedClients {
+        let (mut clients, answer) = (BlockedClients::default(), ForwardedAnswer::Reply(answer));
+        for number in 1..=CLIENTS {
+            let (now, read) = (Instant(number * interval_micros), Read::Answer(Reply::Nil));
+            clients.insert(number, caller(number), Target::Group(FIRST_GROUP), read, now);
+            clients.record_attempt(number, Some((FIRST_GROUP, NodeId(1))), now);
+            clients.on_answer(number, &answer, now, Duration::ZERO);
+        }
+        clients
+    }
+
+    #[test]
+    fn refreshes_are_batched() {
+        let clients = answered(Reply::Nil, 1000);
+        assert_eq!(clients.deadline(), Instant(5_100_000));
+        assert_eq!(clients.due(clients.deadline()), Vec::from_iter(1..=100));
+    }
+
+    /// Otherwise the leader would repeat their wake-ups.
+    #[test]
+    fn all_clients_that_are_woken_together_can_cancel() {
+        let mut clients = answered(Reply::Integer(0), 1);
+        assert_eq!(clients.deadline(), Instant::MAX);
+        assert!((1..=CLIENTS).all(|number| clients.cancel(caller(number)).is_some()));
+        assert_eq!(answered(Reply::Integer(0), 1000).woken.len(), 1000);
     }
 }

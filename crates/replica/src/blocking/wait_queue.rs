@@ -1,19 +1,22 @@
 //! The leader's wait queue of the clients blocked on a group's keys.
 //!
 //! A client is woken when its key has data, and its gateway then executes an ordinary command.
-//! Until the leader sees that command's outcome, the client reserves one element, so no more
-//! clients are woken than there are elements. A client that does not respond in time loses its
-//! reservation and is woken again: its gateway may be down, or the wake-up may have been lost.
+//! Until the leader sees that command's outcome, the client reserves the elements that it will
+//! take, so no more clients are woken than can be served. A client that does not respond in time
+//! loses its reservation and is woken again: its gateway may be down, or the wake-up may have been
+//! lost.
+//!
+//! A key's clients are grouped by the condition of their [`Demand`], and a query checks each
+//! condition once. So no operation visits the clients that it does not concern.
 //!
 //! Invariant: every key with blocked clients is being [queried](WaitQueue::begin_query), or was
-//! queried after its last change and had nothing for them, or has as many woken clients as
-//! elements.
+//! queried after its last change and had nothing for them, or has all its elements reserved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_commands::command::{Parsed, Read};
+use kontiki_commands::command::{Demand, Parsed, Read};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, CollectBTree, Instant, LogTime, NodeId};
 
@@ -28,6 +31,15 @@ const WAKEUPS_MAX: u32 = 10;
 /// The minimum time for which a remote client stays queued without a refresh. Gateways refresh far
 /// more often, and a late refresh restores the client's position.
 const LEASE: Duration = Duration::from_secs(60);
+
+/// The most arrivals that one query checks, which keeps it short.
+const NEWCOMERS_PER_QUERY: usize = 256;
+
+/// The count of an attempt that would fail.
+const FAILS: i64 = -1;
+
+/// The count of an attempt that any number of clients can make.
+const UNLIMITED: i64 = i64::MAX;
 
 /// The recipient of a wake-up: a local request by number, or a request on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,66 +83,87 @@ pub(crate) struct QueryOutcome {
     /// The new clients whose keys have now all been queried, and have nothing for them.
     pub(crate) blocked: Vec<WakeTarget>,
     /// Whether the key must be queried again.
-    pub(crate) is_changed: bool,
+    pub(crate) needs_query: bool,
 }
 
-/// A query of one key that has not been answered yet.
-#[derive(Debug, Default)]
-struct PendingQuery {
-    attempts: Vec<Parsed>,
-    /// The clients for which it is the first query of the key.
-    newcomers: BTreeSet<QueuePosition>,
+/// An encoded [`Demand::condition`].
+type ConditionId = Bytes;
+
+/// A client in the queue.
+#[derive(Debug)]
+struct QueuedClient {
+    waiter: Waiter,
+    /// Its demand on each key. Empty once it is woken.
+    demands: BTreeMap<Bytes, KeyDemand>,
+    /// The number of its keys that have not been queried since it arrived.
+    unchecked: usize,
+    woken: Option<WokenClient>,
+}
+
+/// A client's demand on one key.
+#[derive(Debug)]
+struct KeyDemand {
+    /// The index of the attempt.
+    attempt: usize,
+    condition: ConditionId,
+    elements: u64,
 }
 
 #[derive(Debug)]
 struct WokenClient {
     key: Bytes,
-    attempt: usize,
-    /// Whether the client reserves an element.
-    has_reservation: bool,
+    /// The demand that it was woken for, with the elements that it still reserves.
+    reservation: KeyDemand,
     wakeups: u32,
     resend_at: Instant,
+}
+
+/// A query of one key that has not been answered yet.
+#[derive(Debug, Default)]
+struct PendingQuery {
+    /// The conditions, whose counts come first in the answer.
+    conditions: Vec<ConditionId>,
+    /// The clients for which it is the first query of the key. One that is woken for errors has the
+    /// index of its own attempt's count.
+    newcomers: BTreeMap<QueuePosition, Option<usize>>,
+}
+
+/// The clients that compete for the same elements.
+#[derive(Debug)]
+struct Competitors {
+    condition: Parsed,
+    /// The clients that have not been woken.
+    waiting: BTreeSet<QueuePosition>,
+    /// The elements that woken clients reserve. One client may reserve `u64::MAX`.
+    reserved: u128,
 }
 
 /// The clients blocked on one key.
 #[derive(Debug, Default)]
 struct KeyWaiters {
-    /// The distinct attempts, each with the clients that are waiting to make it and have not been
-    /// woken.
-    waiters_by_attempt: Vec<(Parsed, BTreeSet<QueuePosition>)>,
-    /// The clients that arrived after the last query began.
+    by_condition: BTreeMap<ConditionId, Competitors>,
+    /// The number of waiting clients that take elements.
+    consumers: usize,
+    /// The clients that no query has included yet.
     newcomers: BTreeSet<QueuePosition>,
-    /// Number of woken clients that reserve an element.
-    reservations: i64,
     /// The woken clients that were blocked before their element arrived, even if they are overdue.
     claimants: BTreeSet<WakeTarget>,
     pending_query: Option<PendingQuery>,
-    /// Whether the key has changed since the pending query was issued.
+    /// Whether the next query must check all conditions, rather than those of the newcomers.
     is_changed: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct WaitQueue {
-    waiters: BTreeMap<QueuePosition, (Waiter, Option<WokenClient>)>,
+    waiters: BTreeMap<QueuePosition, QueuedClient>,
     positions: BTreeMap<WakeTarget, QueuePosition>,
     keys: BTreeMap<Bytes, KeyWaiters>,
-    /// The woken clients.
+    /// The woken clients, by session and by the time of their next wake-up.
     woken: BTreeSet<(ClientId, QueuePosition)>,
+    resends: BTreeSet<(Instant, QueuePosition)>,
     /// The remote clients that are dropped at `sweep_at` unless their gateway refreshes them.
     unrefreshed: BTreeSet<WakeTarget>,
     sweep_at: Instant,
-}
-
-fn first_key(attempt: &Parsed) -> Option<Bytes> {
-    attempt.keys().first().map(|&key| key.clone())
-}
-
-/// Returns the first attempt for each key. As in Redis 7.0, a client that names a key twice waits
-/// for it once.
-fn by_key(attempts: &[Parsed]) -> impl Iterator<Item = (Bytes, &Parsed)> {
-    let mut seen = BTreeSet::new();
-    let keyed = attempts.iter().filter_map(|attempt| Some((first_key(attempt)?, attempt)));
-    keyed.filter(move |(key, _)| seen.insert(key.clone()))
 }
 
 impl WaitQueue {
@@ -145,8 +178,7 @@ impl WaitQueue {
 
     /// Returns whether a client waits to take an element from a key, rather than only to read it.
     pub(crate) fn has_consumers(&self, name: &[u8]) -> bool {
-        let mut attempts = self.keys.get(name).into_iter().flat_map(|key| &key.waiters_by_attempt);
-        attempts.any(|(attempt, _)| matches!(attempt, Parsed::Write(_)))
+        self.keys.get(name).is_some_and(|key| key.consumers > 0)
     }
 
     /// Returns the woken clients that had to wait for an element of a key, and have yet to pop.
@@ -189,54 +221,64 @@ impl WaitQueue {
             return Vec::new();
         }
         let position = (waiter.since, waiter.client, target);
-        let keys: Vec<Bytes> = waiter.attempts.iter().filter_map(first_key).collect();
-        self.positions.insert(target, position);
-        self.link(position, &waiter);
-        self.waiters.insert(position, (waiter, None));
-        keys
-    }
-
-    /// Adds a client to the queues of its keys.
-    fn link(&mut self, position: QueuePosition, waiter: &Waiter) {
-        for (name, attempt) in by_key(&waiter.attempts) {
-            let key = self.keys.entry(name).or_default();
-            match key.waiters_by_attempt.iter_mut().find(|(known, _)| known == attempt) {
-                Some((_, positions)) => drop(positions.insert(position)),
-                None => key.waiters_by_attempt.push((attempt.clone(), BTreeSet::from([position]))),
-            }
+        let (mut names, mut demands) = (Vec::new(), BTreeMap::new());
+        for (attempt, command) in waiter.attempts.iter().enumerate() {
+            // As in Redis 7.0, a client that names a key twice waits for it once.
+            let name = command.keys().first().map(|&name| name.clone());
+            let Some(name) = name.filter(|name| !demands.contains_key(name)) else { continue };
+            let demand = Demand::of(command);
+            let (id, elements) = (ConditionId::from(demand.encode_condition()), demand.elements);
+            let key = self.keys.entry(name.clone()).or_default();
+            let competitors = key.by_condition.entry(id.clone()).or_insert_with(|| Competitors {
+                condition: demand.condition,
+                waiting: BTreeSet::new(),
+                reserved: 0,
+            });
+            competitors.waiting.insert(position);
+            key.consumers += usize::from(elements > 0);
             key.newcomers.insert(position);
+            demands.insert(name.clone(), KeyDemand { attempt, condition: id, elements });
+            names.push(name);
         }
+        self.positions.insert(target, position);
+        let client = QueuedClient { waiter, demands, unchecked: names.len(), woken: None };
+        self.waiters.insert(position, client);
+        names
     }
 
     /// Returns whether a client is queued, and all its keys have been queried since it arrived.
     pub(crate) fn is_checked(&self, target: WakeTarget) -> bool {
-        let Some(position) = self.positions.get(&target) else { return false };
-        let Some((waiter, None)) = self.waiters.get(position) else { return false };
-        by_key(&waiter.attempts).filter_map(|(name, _)| self.keys.get(&name)).all(|key| {
-            let is_in = |query: &PendingQuery| query.newcomers.contains(position);
-            !key.newcomers.contains(position) && !key.pending_query.as_ref().is_some_and(is_in)
-        })
+        let client = self.positions.get(&target).and_then(|position| self.waiters.get(position));
+        client.is_some_and(|client| client.woken.is_none() && client.unchecked == 0)
     }
 
-    /// Removes a client from the queues of its keys.
-    fn unlink(&mut self, position: QueuePosition, attempts: &[Parsed]) {
-        for (name, _) in by_key(attempts) {
-            let Some(key) = self.keys.get_mut(&name) else { continue };
-            key.newcomers.remove(&position);
-            for (_, positions) in &mut key.waiters_by_attempt {
-                positions.remove(&position);
-            }
-            key.waiters_by_attempt.retain(|(_, positions)| !positions.is_empty());
-            self.remove_key_if_unused(&name);
+    /// Removes a client from the queue of a key.
+    fn unlink(&mut self, position: QueuePosition, name: &Bytes, demand: &KeyDemand) {
+        let Some(key) = self.keys.get_mut(name) else { return };
+        key.consumers -= usize::from(demand.elements > 0);
+        key.newcomers.remove(&position);
+        if let Some(query) = &mut key.pending_query {
+            query.newcomers.remove(&position);
         }
+        if let Some(competitors) = key.by_condition.get_mut(&demand.condition) {
+            competitors.waiting.remove(&position);
+        }
+        self.remove_if_unused(name, &demand.condition);
+    }
+
+    /// Removes a condition that no client waits for or reserves elements of, and then its key.
+    fn remove_if_unused(&mut self, name: &Bytes, condition: &ConditionId) {
+        let Some(key) = self.keys.get_mut(name) else { return };
+        let is_unused = |it: &Competitors| it.waiting.is_empty() && it.reserved == 0;
+        if key.by_condition.get(condition).is_some_and(is_unused) {
+            key.by_condition.remove(condition);
+        }
+        self.remove_key_if_unused(name);
     }
 
     fn remove_key_if_unused(&mut self, name: &Bytes) {
         let is_unused = |key: &KeyWaiters| {
-            key.waiters_by_attempt.is_empty()
-                && key.reservations == 0
-                && key.claimants.is_empty()
-                && key.pending_query.is_none()
+            key.by_condition.is_empty() && key.claimants.is_empty() && key.pending_query.is_none()
         };
         if self.keys.get(name).is_some_and(is_unused) {
             self.keys.remove(name);
@@ -247,26 +289,25 @@ impl WaitQueue {
     /// for the next client.
     pub(crate) fn remove(&mut self, target: WakeTarget) -> Option<Bytes> {
         let position = self.positions.remove(&target)?;
-        let (waiter, woken) = self.waiters.remove(&position)?;
-        match woken {
-            Some(woken) => {
-                self.woken.remove(&(waiter.client, position));
-                self.release_reservation(target, &woken);
-                Some(woken.key)
-            }
-            None => {
-                self.unlink(position, &waiter.attempts);
-                None
-            }
+        let QueuedClient { waiter, demands, woken, .. } = self.waiters.remove(&position)?;
+        demands.iter().for_each(|(name, demand)| self.unlink(position, name, demand));
+        let WokenClient { key: name, reservation, resend_at, .. } = woken?;
+        self.woken.remove(&(waiter.client, position));
+        self.resends.remove(&(resend_at, position));
+        if let Some(key) = self.keys.get_mut(&name) {
+            key.claimants.remove(&target);
         }
+        self.release(&name, &reservation.condition, reservation.elements);
+        Some(name)
     }
 
-    fn release_reservation(&mut self, target: WakeTarget, woken: &WokenClient) {
-        if let Some(key) = self.keys.get_mut(&woken.key) {
-            key.reservations -= i64::from(woken.has_reservation);
-            key.claimants.remove(&target);
-            self.remove_key_if_unused(&woken.key);
+    /// Makes reserved elements available to other clients.
+    fn release(&mut self, name: &Bytes, condition: &ConditionId, elements: u64) {
+        let key = self.keys.get_mut(name);
+        if let Some(competitors) = key.and_then(|key| key.by_condition.get_mut(condition)) {
+            competitors.reserved -= u128::from(elements);
         }
+        self.remove_if_unused(name, condition);
     }
 
     /// Returns whether any wake-up is outstanding.
@@ -281,21 +322,42 @@ impl WaitQueue {
         target.into_iter().filter_map(|target| self.remove(target)).collect()
     }
 
-    /// Starts a query of a key. Returns the attempts to evaluate: the query counts how many clients
-    /// could make each one now. Returns `None` if no client is blocked on the key, or a query is
-    /// already outstanding.
-    pub(crate) fn begin_query(&mut self, name: &Bytes) -> Option<Vec<Parsed>> {
-        let key = self.keys.get_mut(name)?;
-        let is_querying = key.pending_query.is_some();
-        key.is_changed = is_querying && !injected(InjectedBug::ChangeMissed);
-        if is_querying || key.waiters_by_attempt.is_empty() {
-            return None;
+    /// Records that a key may have more elements for its clients than its last query has found.
+    pub(crate) fn record_change(&mut self, name: &Bytes) {
+        if let Some(key) = self.keys.get_mut(name) {
+            key.is_changed |= key.pending_query.is_none() || !injected(InjectedBug::ChangeMissed);
         }
-        let attempts: Vec<Parsed> =
-            key.waiters_by_attempt.iter().map(|(attempt, _)| attempt.clone()).collect();
-        let newcomers = std::mem::take(&mut key.newcomers);
-        key.pending_query = Some(PendingQuery { attempts: attempts.clone(), newcomers });
-        Some(attempts)
+    }
+
+    /// Starts a query of a key, and returns the commands whose readiness it must count. Returns
+    /// `None` if there is nothing to check, or a query is already outstanding.
+    pub(crate) fn begin_query(&mut self, name: &Bytes) -> Option<Vec<Parsed>> {
+        let key = self.keys.get_mut(name).filter(|key| key.pending_query.is_none())?;
+        let arrivals = std::iter::from_fn(|| key.newcomers.pop_first()).take(NEWCOMERS_PER_QUERY);
+        let arrivals: Vec<(QueuePosition, &Waiter, &KeyDemand)> = arrivals
+            .filter_map(|position| {
+                let client = self.waiters.get(&position)?;
+                Some((position, &client.waiter, client.demands.get(name)?))
+            })
+            .collect();
+        let ids: BTreeSet<&ConditionId> = match std::mem::take(&mut key.is_changed) {
+            true => key.by_condition.keys().collect_btree(),
+            false => arrivals.iter().map(|(.., demand)| &demand.condition).collect_btree(),
+        };
+        let (mut query, mut commands) = (PendingQuery::default(), Vec::new());
+        for id in ids {
+            if let Some(it) = key.by_condition.get(id).filter(|it| !it.waiting.is_empty()) {
+                query.conditions.push(id.clone());
+                commands.push(it.condition.clone());
+            }
+        }
+        // Whether an attempt fails can depend on all its arguments.
+        for (position, waiter, demand) in arrivals {
+            query.newcomers.insert(position, waiter.is_new.then_some(commands.len()));
+            commands.extend(waiter.is_new.then(|| waiter.attempts[demand.attempt].clone()));
+        }
+        key.pending_query = (!commands.is_empty()).then_some(query);
+        key.pending_query.as_ref().map(|_| commands)
     }
 
     /// Handles the result of a query from [`WaitQueue::begin_query`].
@@ -305,48 +367,54 @@ impl WaitQueue {
         counts: &[i64],
         now: Instant,
     ) -> QueryOutcome {
-        let Some(key) = self.keys.get_mut(name) else { return QueryOutcome::default() };
-        let PendingQuery { attempts: queried, newcomers } =
-            key.pending_query.take().unwrap_or_default();
-        let is_new = |position: &QueuePosition| {
-            self.waiters.get(position).is_some_and(|(waiter, _)| waiter.is_new)
+        let query = self.keys.get_mut(name).and_then(|key| key.pending_query.take());
+        let Some(PendingQuery { conditions, newcomers }) = query else {
+            return QueryOutcome::default();
         };
-        let woken_on_error: BTreeSet<_> = newcomers.iter().copied().filter(is_new).collect_btree();
-        let mut wakeups = Vec::new();
-        // Wake the longest-waiting client that can be served, until there is none. A count of -1
-        // means that the attempt would fail, and `i64::MAX` that it consumes no element.
-        while let Some(key) = self.keys.get(name) {
-            let next = |(attempt, positions): &(Parsed, BTreeSet<QueuePosition>)| {
-                let count = counts.get(queried.iter().position(|known| known == attempt)?)?;
-                match count {
-                    -1 => positions.intersection(&woken_on_error).next().copied(),
-                    count
-                        if *count > key.reservations && injected(InjectedBug::LastServedFirst) =>
-                    {
-                        positions.last().copied()
-                    }
-                    count if *count > key.reservations => positions.first().copied(),
-                    _ => None,
+        let mut wakeups = BTreeMap::new();
+        for (condition, &count) in conditions.iter().zip(counts) {
+            while let Some((position, is_unqueried)) = self.next_served(name, condition, count) {
+                let reserves = count != UNLIMITED;
+                let has_waited = !is_unqueried && !newcomers.contains_key(&position);
+                let Some(wakeup) = self.wake(name, position, reserves, now) else { break };
+                wakeups.insert(position, wakeup);
+                if let Some(key) = self.keys.get_mut(name).filter(|_| reserves && has_waited) {
+                    key.claimants.insert(position.2);
                 }
-                .map(|position| (position, *count != i64::MAX))
-            };
-            let Some((position, reserves)) = key.waiters_by_attempt.iter().filter_map(next).min()
-            else {
-                break;
-            };
-            let has_waited = !newcomers.contains(&position) && !key.newcomers.contains(&position);
-            wakeups.extend(self.wake(name, position, reserves, now));
-            if let Some(key) = self.keys.get_mut(name).filter(|_| reserves && has_waited) {
-                key.claimants.insert(position.2);
             }
         }
-        let is_changed = self.keys.get(name).is_some_and(|key| key.is_changed);
+        let mut blocked = Vec::new();
+        for (position, own_count) in newcomers {
+            if own_count.and_then(|at| counts.get(at)) == Some(&FAILS) {
+                wakeups.extend(self.wake(name, position, false, now).map(|it| (position, it)));
+            } else if let Some(client) = self.waiters.get_mut(&position) {
+                client.unchecked -= 1;
+                blocked.extend(self.is_checked(position.2).then_some(position.2));
+            }
+        }
         self.remove_key_if_unused(name);
-        let targets = newcomers.into_iter().map(|(_, _, target)| target);
-        let blocked = targets.filter(|&target| self.is_checked(target)).collect();
-        QueryOutcome { wakeups, blocked, is_changed }
+        let needs_query =
+            self.keys.get(name).is_some_and(|key| key.is_changed || !key.newcomers.is_empty());
+        QueryOutcome { wakeups: wakeups.into_values().collect(), blocked, needs_query }
     }
 
+    /// Returns the longest-waiting client of a condition if not all `count` elements are reserved,
+    /// and whether that client has yet to be included in a query.
+    fn next_served(
+        &self,
+        name: &Bytes,
+        condition: &ConditionId,
+        count: i64,
+    ) -> Option<(QueuePosition, bool)> {
+        let key = self.keys.get(name)?;
+        let Competitors { waiting, reserved, .. } = key.by_condition.get(condition)?;
+        let is_available = count == UNLIMITED || u128::try_from(count).ok()? > *reserved;
+        let next =
+            if injected(InjectedBug::LastServedFirst) { waiting.last() } else { waiting.first() };
+        next.filter(|_| is_available).map(|position| (*position, key.newcomers.contains(position)))
+    }
+
+    /// Wakes a client for its attempt on a key, unless it is already woken.
     fn wake(
         &mut self,
         name: &Bytes,
@@ -354,32 +422,25 @@ impl WaitQueue {
         reserves: bool,
         now: Instant,
     ) -> Option<Wakeup> {
-        let (waiter, woken) = self.waiters.get_mut(&position)?;
-        let attempt =
-            waiter.attempts.iter().position(|attempt| first_key(attempt).as_ref() == Some(name))?;
-        let again_at = now + WAKEUP_TIMEOUT;
-        *woken = Some(WokenClient {
-            key: name.clone(),
-            attempt,
-            has_reservation: reserves,
-            wakeups: 1,
-            resend_at: again_at,
-        });
-        waiter.is_new = false;
-        let (client, attempts) = (waiter.client, waiter.attempts.clone());
-        self.woken.insert((client, position));
-        if let Some(key) = self.keys.get_mut(name) {
-            key.reservations += i64::from(reserves);
+        let client = self.waiters.get_mut(&position)?;
+        let &KeyDemand { attempt, ref condition, elements } = client.demands.get(name)?;
+        let elements = if reserves { elements } else { 0 };
+        let key = self.keys.get_mut(name)?;
+        key.by_condition.get_mut(condition)?.reserved += u128::from(elements);
+        let reservation = KeyDemand { attempt, condition: condition.clone(), elements };
+        let resend_at = now + WAKEUP_TIMEOUT;
+        client.woken = Some(WokenClient { key: name.clone(), reservation, wakeups: 1, resend_at });
+        self.woken.insert((client.waiter.client, position));
+        self.resends.insert((resend_at, position));
+        for (name, demand) in std::mem::take(&mut client.demands) {
+            self.unlink(position, &name, &demand);
         }
-        self.unlink(position, &attempts);
         Some(Wakeup { target: position.2, attempt })
     }
 
     /// Returns when [`WaitQueue::resend_overdue`] next has work to do.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let woken =
-            self.woken.iter().filter_map(|(_, position)| self.waiters.get(position)?.1.as_ref());
-        woken.map(|woken| woken.resend_at).min()
+        self.resends.first().map(|(at, _)| *at)
     }
 
     /// Resends the wake-ups that have timed out, and releases their reservations so that other
@@ -387,25 +448,23 @@ impl WaitQueue {
     pub(crate) fn resend_overdue(&mut self, now: Instant) -> (Vec<Wakeup>, Vec<Bytes>) {
         let (mut wakeups, mut keys) = (Vec::new(), Vec::new());
         let never_expires = injected(InjectedBug::CalledForEver);
-        let positions: Vec<QueuePosition> =
-            self.woken.iter().map(|(_, position)| *position).collect();
-        for position in positions {
-            let Some((_, Some(woken))) = self.waiters.get_mut(&position) else { continue };
-            if woken.resend_at > now {
-                continue;
-            }
+        while self.deadline().is_some_and(|at| at <= now)
+            && let Some((_, position)) = self.resends.pop_first()
+        {
+            let client = self.waiters.get_mut(&position);
+            let Some(woken) = client.and_then(|client| client.woken.as_mut()) else { continue };
             if woken.wakeups >= WAKEUPS_MAX && !never_expires {
                 keys.extend(self.remove(position.2));
                 continue;
             }
             woken.wakeups += 1;
             woken.resend_at = now + WAKEUP_TIMEOUT;
-            wakeups.push(Wakeup { target: position.2, attempt: woken.attempt });
-            if !never_expires && std::mem::take(&mut woken.has_reservation) {
-                let name = woken.key.clone();
-                if let Some(key) = self.keys.get_mut(&name) {
-                    key.reservations -= 1;
-                }
+            self.resends.insert((woken.resend_at, position));
+            wakeups.push(Wakeup { target: position.2, attempt: woken.reservation.attempt });
+            if !never_expires && woken.reservation.elements > 0 {
+                let elements = std::mem::take(&mut woken.reservation.elements);
+                let (name, condition) = (woken.key.clone(), woken.reservation.condition.clone());
+                self.release(&name, &condition, elements);
                 keys.push(name);
             }
         }
@@ -416,11 +475,8 @@ impl WaitQueue {
     pub(crate) fn dismiss(&mut self, name: &Bytes) -> Vec<WakeTarget> {
         let Some(key) = self.keys.get_mut(name) else { return Vec::new() };
         key.pending_query = None;
-        let positions = key
-            .waiters_by_attempt
-            .iter()
-            .flat_map(|(_, positions)| positions.iter().map(|position| position.2));
-        let target: Vec<WakeTarget> = positions.collect();
+        let positions = key.by_condition.values().flat_map(|it| &it.waiting);
+        let target: Vec<WakeTarget> = positions.map(|position| position.2).collect();
         target.iter().for_each(|target| drop(self.remove(*target)));
         self.remove_key_if_unused(name);
         target

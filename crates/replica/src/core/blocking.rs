@@ -92,14 +92,13 @@ impl Core {
 
     /// Refreshes the registrations that are due.
     pub(super) fn refresh_registrations(&mut self) {
-        let Some(due) = self.blocked_clients.poll(self.context.now) else { return };
+        let due = self.blocked_clients.due(self.context.now);
         due.into_iter().for_each(|number| self.register_with_leader(number));
-        self.blocked_clients.reschedule();
     }
 
     /// Registers the clients blocked on these groups again, since their leaders may have changed.
     pub(super) fn reregister_for_leaders(&mut self, groups: &BTreeSet<GroupId>) {
-        if !injected(InjectedBug::WaitersOfOldLeader) {
+        if !groups.is_empty() && !injected(InjectedBug::WaitersOfOldLeader) {
             self.reregister(self.blocked_clients.affected_by(groups));
         }
     }
@@ -134,7 +133,7 @@ impl Core {
         let queue = self.wait_queues.get_or_create(group);
         if waiter.attempts.is_empty() {
             let key = queue.remove(target);
-            return self.query_keys(group, key);
+            return self.query_keys(group, key.into_iter().collect());
         }
         if queue.len() >= self.config.waiting_max {
             return self.notify_waiter(target, ForwardedAnswer::Failed(Failure::Overloaded));
@@ -147,7 +146,7 @@ impl Core {
         if self.wait_queues.count_watches(group, &keys) {
             self.reset_watches(group);
         }
-        self.query_keys(group, keys);
+        self.begin_queries(group, keys);
     }
 
     /// Cancels all watches of a group's state machine. The answer leads to [`Core::renew_watches`].
@@ -182,8 +181,16 @@ impl Core {
         self.query_keys(group, keys);
     }
 
-    /// Queries the state machine for the number of clients that each key can serve.
-    fn query_keys(&mut self, group: GroupId, keys: impl IntoIterator<Item = Bytes>) {
+    /// Queries keys that may have more elements for their clients than before.
+    fn query_keys(&mut self, group: GroupId, keys: Vec<Bytes>) {
+        if let Some(queue) = self.wait_queues.get_mut(group) {
+            keys.iter().for_each(|key| queue.record_change(key));
+        }
+        self.begin_queries(group, keys);
+    }
+
+    /// Queries the state machine for the available elements of the keys that need a check.
+    fn begin_queries(&mut self, group: GroupId, keys: Vec<Bytes>) {
         self.schedule_handoffs(group);
         let Some(queue) = self.wait_queues.get_mut(group) else { return };
         let mut reads = Vec::new();
@@ -215,14 +222,14 @@ impl Core {
         let count = |reply| if let Reply::Integer(count) = reply { count } else { 0 };
         let counts: Vec<i64> = counts.into_iter().map(count).collect();
         let Some(queue) = self.wait_queues.get_mut(group) else { return };
-        let QueryOutcome { wakeups, blocked, is_changed } =
+        let QueryOutcome { wakeups, blocked, needs_query } =
             queue.finish_query(key, &counts, self.context.now);
         self.send_wakeups(group, wakeups);
         for target in blocked {
             self.notify_waiter(target, ForwardedAnswer::Reply(Reply::Nil));
         }
-        if is_changed {
-            self.query_keys(group, [key.clone()]);
+        if needs_query {
+            self.begin_queries(group, vec![key.clone()]);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Operations on any parsed command: execution, log encoding, and properties for routing.
 
 pub(crate) mod cluster_version;
+pub(crate) mod demand;
 pub(crate) mod execute;
 mod load_limit;
 pub(crate) mod log_format;

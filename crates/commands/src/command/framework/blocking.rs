@@ -7,8 +7,9 @@
 //!
 //! # Adding a blocking command
 //! Call `Entry::blocks` on its entry, and implement
-//! [`WriteCommand::ready`](crate::command::WriteCommand::ready) for its attempts. A read-only
-//! command is executed immediately. If it finds nothing,
+//! [`WriteCommand::ready`](crate::command::WriteCommand::ready) for its attempts, and add them to
+//! [`Demand::of`](crate::command::Demand::of). A read-only command is executed immediately. If it
+//! finds nothing,
 //! [`ReadCommand::awaited_from_now`](crate::command::ReadCommand::awaited_from_now) returns the
 //! reads to retry.
 
