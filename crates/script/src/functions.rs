@@ -15,8 +15,13 @@ use crate::failure::SANDBOX;
 use crate::memory::Charge;
 use crate::{Engine, Invocation, convert, error_message, unless_stopped};
 
-/// Capacity of the library cache. The cache is cleared when it is full.
+/// Capacity of the library cache, which is cleared once it has reached both. That drops the libraries
+/// that have been replaced or deleted.
 const LOADED_MAX: usize = 256;
+const LOADED_BYTES_MAX: usize = 16 << 20;
+
+/// The approximate memory of a cached library, excluding its code and names.
+const LIBRARY_BYTES: usize = 512;
 
 /// A library's functions: their metadata and their Lua callbacks.
 type Registered = Vec<(Function, mlua::Function)>;
@@ -112,14 +117,17 @@ impl Engine {
             Ok(Err(value)) => return Err(error(FAILED, &convert::error_text(&value))),
             Err(lua_error) => return Err(error(FAILED, &error_message(&lua_error))),
         };
-        if self.functions.loaded.len() >= LOADED_MAX {
+        if self.functions.loaded.len() >= LOADED_MAX
+            && self.functions.loaded_bytes >= LOADED_BYTES_MAX
+        {
             self.functions.loaded.clear();
             self.functions.loaded_bytes = 0;
         }
         let bytes = |(function, _): &(Function, _)| {
             function.name.len() + function.description.as_ref().map_or(0, Bytes::len)
         };
-        self.functions.loaded_bytes += code.len() + registered.iter().map(bytes).sum::<usize>();
+        self.functions.loaded_bytes +=
+            LIBRARY_BYTES + code.len() + registered.iter().map(bytes).sum::<usize>();
         // Copy the code, since it may be a slice of a much larger buffer.
         self.functions.loaded.insert(Bytes::copy_from_slice(code), Rc::clone(&registered));
         Ok(registered)

@@ -144,5 +144,7 @@ rules! {
         cluster_record,
         /// A coordinator assigns the versions that a native transaction reports.
         assigned_versions,
+        /// The function libraries are updated in place, and have an index of their functions.
+        function_index,
     }
 }

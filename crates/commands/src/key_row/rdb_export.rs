@@ -9,7 +9,7 @@ use kontiki_values::{BadBytes, Value};
 use crate::KeyRow;
 use crate::command::Write;
 use crate::command::framework::system_keys::FUNCTIONS_KEY;
-use crate::command::functions::Library;
+use crate::command::functions::{Library, is_index_field};
 
 /// An encoder from the rows of views to an RDB file, with the keys of all databases and the
 /// function libraries. The format has no place for ACL users.
@@ -71,7 +71,7 @@ impl RdbExport {
         let Some((key, value, expires_at)) = self.pending.take() else { return Ok(()) };
         if key == FUNCTIONS_KEY {
             let libraries = value.typed::<Hash>().transpose()?.unwrap_or_default();
-            for (_, library) in libraries.0.iter() {
+            for (_, library) in libraries.0.iter().filter(|(field, _)| !is_index_field(field)) {
                 self.file.put_library(&Library::read(&Bytes::from(library))?.code);
             }
         } else if split_key(&key).0 != SYSTEM_DATABASE {

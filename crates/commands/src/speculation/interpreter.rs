@@ -10,7 +10,8 @@ use super::{Interpreter, Speculation};
 use crate::command::Write;
 use crate::command::framework::error;
 use crate::command::scripting::functions::{
-    self, Fcall, FunctionKill, FunctionLoad, FunctionRestore, FunctionStats, KeepLibraries, Library,
+    self, Catalog, Fcall, FunctionKill, FunctionLoad, FunctionRestore, FunctionStats,
+    KeepLibraries, Library,
 };
 use crate::command::scripting::scripts::{Eval, KeepScript, ScriptKill, ScriptLoad};
 use crate::command::scripts::LOADED_BYTES_MAX;
@@ -58,7 +59,7 @@ Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into())
         } else if let Some(call) = write.data::<Fcall>() {
             let library = match &call.library {
                 Some(encoded) => self.resolve_library(encoded),
-                None => functions::find_by_function(self, &call.function).map(Arc::new),
+                None => Catalog::load(self).library_of(&call.function).map(Arc::new),
             };
             Some(match library {
                 Some(library) => interpreter.call(call, &library, self),
@@ -101,7 +102,7 @@ Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into())
     ) -> Result<Reply, Reply> {
         let &FunctionLoad { ref code, replaces, system_key, is_repeated } = load;
         let (name, _) = functions::header(code)?;
-        match functions::load_readable(self).get(&name).filter(|_| !replaces) {
+        match Catalog::load(self).library(&name).filter(|_| !replaces) {
             Some(existing) if is_repeated && existing.code == *code => {
                 return Ok(Reply::Bulk(name));
             }
@@ -127,14 +128,14 @@ Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into())
     ) -> Result<Reply, Reply> {
         let &FunctionRestore { ref dump, flushes, replaces, system_key, is_repeated } = restore;
         let codes = functions::parse_sources(dump)?;
-        let existing = functions::load_readable(self);
-        let is_loaded =
-            |code: &&Bytes| is_repeated && existing.values().any(|loaded| loaded.code == **code);
+        let existing = Catalog::load(self);
+        let namesake = |code| existing.library(&functions::header(code).ok()?.0);
+        let is_loaded = |code| is_repeated && namesake(code).is_some_and(|it| it.code == *code);
         let mut library = |code: &Bytes| {
             let (name, _) = functions::header(code)?;
             Ok(Library { name, code: code.clone(), functions: interpreter.load(code, self)? })
         };
-        let codes = codes.iter().filter(|code| flushes || !is_loaded(code));
+        let codes = codes.iter().filter(|code| flushes || !is_loaded(*code));
         let libraries = codes.map(&mut library).collect::<Result<_, _>>()?;
         Ok(self.write(&KeepLibraries { system_key, libraries, flushes, replaces }.into()))
     }

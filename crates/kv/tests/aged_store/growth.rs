@@ -1,5 +1,8 @@
 //! The cost of every command and background step on an aged store, at one and at ten times the size.
 
+use kontiki_commands::command::functions::{
+    Function, KeepLibraries, LibrariesOf, Library, SystemKey,
+};
 use kontiki_commands::{Check, Proposal};
 use kontiki_kv::{Limit, Policy};
 use kontiki_storage::engine::LsmConfig;
@@ -148,5 +151,65 @@ fn flush_reclaims_in_proportion_to_its_keys() {
             let case = (flushed, kept, tenths_before, is_upgraded);
             assert!(!grows(costs, 2), "{case:?}: {costs:?}");
         }
+    }
+}
+
+/// Checks that each operation, repeated with a running number, allocates at most twice as much in the
+/// second store as in the first.
+fn assert_flat(stores: &mut [Replica; 2], operations: &[(&str, &dyn Fn(&mut Replica, usize))]) {
+    for (name, operation) in operations {
+        let [small, large] = stores
+            .each_mut()
+            .map(|store| store.measure(|it| (0..50).for_each(|n| operation(it, n))));
+        assert!(large.allocated_bytes <= 2 * small.allocated_bytes, "{name}: {small:?}, {large:?}");
+    }
+}
+
+#[test]
+fn costs_do_not_grow_with_the_libraries() {
+    let keep = |store: &mut Replica, n: usize| {
+        let functions =
+            vec![Function { name: format!("f{n}").into(), description: None, flags: 0 }];
+        let libraries =
+            vec![Library { name: format!("l{n}").into(), code: vec![b'x'; 200].into(), functions }];
+        let write =
+            KeepLibraries { system_key: SystemKey, libraries, flushes: false, replaces: true };
+        assert_eq!(store.write(&write.into()), Reply::Ok);
+    };
+    let find = |store: &mut Replica, n: usize| {
+        let read = LibrariesOf { system_key: SystemKey, functions: vec![format!("F{n}").into()] };
+        assert_ne!(store.execute(&read.into()), Reply::Array(vec![Reply::Nil]));
+    };
+    let mut stores = [100, 1000].map(|count| {
+        let mut store = Replica::new(ClusterVersion::NEWEST, LsmConfig::default());
+        (0..count).for_each(|n| keep(&mut store, n));
+        store
+    });
+    let delete = |store: &mut Replica, n| _ = store.run(0, &format!("FUNCTION DELETE l{n}"));
+    assert_flat(&mut stores, &[("load", &keep), ("call", &find), ("delete", &delete)]);
+}
+
+#[test]
+fn costs_do_not_grow_with_the_consumers() {
+    let mut stores = [2000, 20_000].map(|count| {
+        let mut store = Replica::new(ClusterVersion::NEWEST, LsmConfig::default());
+        store.run(0, "XGROUP CREATE s g $ MKSTREAM");
+        store.load(0, count, |n| format!("XGROUP CREATECONSUMER s g c{n}"));
+        store
+    });
+    for line in [
+        "XADD s 1-# field value",
+        "XREADGROUP GROUP g c# COUNT 1 STREAMS s >",
+        "XREADGROUP GROUP g c# STREAMS s 0",
+        "XCLAIM s g c0 0 1-#",
+        "XACK s g 1-#",
+        "XGROUP CREATECONSUMER s g new#",
+        "XGROUP DELCONSUMER s g c#",
+        "XINFO GROUPS s",
+    ] {
+        let run = |store: &mut Replica, n: usize| {
+            _ = store.run(0, &line.replace('#', &(n + 1).to_string()))
+        };
+        assert_flat(&mut stores, &[(line, &run)]);
     }
 }

@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 use kontiki_commands::Proposal;
+use kontiki_commands::command::functions::{
+    Function, KeepLibraries, LibrariesOf, Library, SystemKey,
+};
 use kontiki_commands::command::users::{self, UNREADABLE, Users};
 use kontiki_commands::command::{self, Parsed};
 use kontiki_kv::Verdict;
@@ -109,4 +112,51 @@ fn corrupt_libraries_fail_until_rewritten() {
         assert_eq!(run("FUNCTION FLUSH"), Reply::Ok);
         assert_eq!(run("FUNCTION LIST"), Reply::Array(Vec::new()));
     }
+}
+
+fn keep_library(
+    group: &mut Group,
+    name: &'static str,
+    function: &'static str,
+    replaces: bool,
+) -> Reply {
+    let functions = vec![Function { name: function.into(), description: None, flags: 0 }];
+    let libraries = vec![Library { name: name.into(), code: "code".into(), functions }];
+    execute(
+        group,
+        KeepLibraries { system_key: SystemKey, libraries, flushes: false, replaces }.into(),
+    )
+}
+
+fn has_function(group: &mut Group, name: &'static str) -> bool {
+    let read = LibrariesOf { system_key: SystemKey, functions: vec![name.into()] };
+    execute(group, read.into()) != Reply::Array(vec![Reply::Nil])
+}
+
+#[test]
+fn libraries_of_version_6_get_an_index_with_their_next_change() {
+    let mut group = group_at(ClusterVersion::SIXTH);
+    let run = |group: &mut Group, line| execute(group, crate::support::group::parsed(line));
+    let taken = Reply::Error("ERR Function F already exists".into());
+    assert_eq!(keep_library(&mut group, "a", "f", false), Reply::Ok);
+    assert_eq!(keep_library(&mut group, "b", "F", false), taken);
+    let listed = run(&mut group, "FUNCTION LIST");
+
+    group.apply(&[Proposal::upgrade(LogTime(NOW), ClusterVersion::SEVENTH)]);
+    assert!(has_function(&mut group, "F"));
+    assert_eq!(keep_library(&mut group, "b", "g", false), Reply::Ok);
+    assert_eq!(keep_library(&mut group, "b", "F", true), taken);
+    assert_eq!(keep_library(&mut group, "b", "h", true), Reply::Ok);
+    let found = ["F", "g", "H", "", "a"].map(|name| has_function(&mut group, name));
+    assert_eq!(found, [true, false, true, false, false]);
+
+    assert_eq!(
+        run(&mut group, "FUNCTION DELETE \0f"),
+        Reply::Error("ERR Library not found".into())
+    );
+    assert_eq!(run(&mut group, "FUNCTION DELETE b"), Reply::Ok);
+    assert_eq!(run(&mut group, "FUNCTION LIST"), listed);
+    assert_eq!(run(&mut group, "FUNCTION DELETE a"), Reply::Ok);
+    assert!(!has_function(&mut group, "f"));
+    assert_eq!(run(&mut group, "FUNCTION LIST"), Reply::Array(Vec::new()));
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_values::{Reply, rdb};
 
-use super::library::Libraries;
+use super::catalog::Libraries;
 use crate::command::framework::error;
 
 /// The RDB opcode that precedes each library.

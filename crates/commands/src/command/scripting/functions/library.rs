@@ -1,19 +1,10 @@
-//! Storage of function libraries.
-//!
-//! All libraries are stored under one key in the system database, as a hash with one field per
-//! library. They are therefore as durable as any value, migrate with their slot, and are included
-//! in snapshots and backups. They survive FLUSHALL.
-
-use std::collections::BTreeMap;
+//! Function libraries: their stored form, and the header of their code.
 
 use bytes::Bytes;
 use kontiki_types::codec::{Field, Reader, fields};
-use kontiki_values::collection::hash::Hash;
 use kontiki_values::{BadBytes, Reply};
 
-use crate::command::framework::system_keys::FUNCTIONS_KEY;
-use crate::command::framework::{error, typed};
-use crate::{Access, AccessMut};
+use crate::command::framework::error;
 
 /// A function library.
 #[derive(Clone, Debug, PartialEq)]
@@ -80,61 +71,6 @@ impl Library {
     pub fn function(&self, name: &[u8]) -> Option<&Function> {
         self.functions.iter().find(|function| function.name.eq_ignore_ascii_case(name))
     }
-}
-
-/// All libraries, by name.
-pub(crate) type Libraries = BTreeMap<Bytes, Library>;
-
-/// The error for a command that lists the libraries while some of the stored value is unreadable.
-const UNREADABLE: &str = "ERR some stored function libraries are unreadable; FUNCTION FLUSH, or the next \
-     change of a library, discards them";
-
-/// Returns the readable libraries. Updates start from these, and thus discard the unreadable ones.
-pub(crate) fn load_readable(state: &dyn Access) -> Libraries {
-    load(state).0
-}
-
-/// Returns all libraries, or an error if the list would be incomplete.
-pub(super) fn load_all(state: &dyn Access) -> Result<Libraries, Reply> {
-    let (libraries, is_complete) = load(state);
-    if is_complete { Ok(libraries) } else { Err(error::fixed(UNREADABLE)) }
-}
-
-/// Returns the readable libraries, and whether that is all of them. Earlier releases let clients
-/// write anything to the key, so an unreadable value does not indicate disk corruption.
-fn load(state: &dyn Access) -> (Libraries, bool) {
-    let Some(record) = state.get(&FUNCTIONS_KEY) else { return (Libraries::new(), true) };
-    let Ok(stored) = typed::downcast::<Hash>(state, &record.value) else {
-        return (Libraries::new(), false);
-    };
-    let (mut libraries, mut is_complete) = (Libraries::new(), true);
-    for (_, bytes) in stored.0.iter() {
-        match Library::read(&Bytes::from(bytes)) {
-            Ok(library) => drop(libraries.insert(library.name.clone(), library)),
-            Err(_) => is_complete = false,
-        }
-    }
-    (libraries, is_complete)
-}
-
-/// Returns the library that defines the function `name`.
-pub(crate) fn find_by_function(state: &dyn Access, name: &[u8]) -> Option<Library> {
-    load_readable(state).into_values().find(|library| library.function(name).is_some())
-}
-
-/// Writes back the libraries obtained from [`load_readable`].
-pub(super) fn store(state: &mut dyn AccessMut, libraries: &Libraries) -> Result<(), Reply> {
-    let mut hash = Hash::default();
-    for (name, library) in libraries {
-        hash.0.insert(name, library.to_bytes());
-    }
-    typed::check_size(&hash)?;
-    if libraries.is_empty() {
-        state.remove(&FUNCTIONS_KEY);
-    } else {
-        typed::write_back(state, &FUNCTIONS_KEY, &hash, None);
-    }
-    Ok(())
 }
 
 /// Parses a library's shebang line. Returns the library's name, and its code without that line. The
@@ -207,8 +143,10 @@ mod tests {
     use kontiki_types::{SYSTEM_DATABASE, key_in};
     use proptest::prelude::*;
 
+    use super::super::catalog::Libraries;
     use super::super::dump;
     use super::*;
+    use crate::command::framework::system_keys::FUNCTIONS_KEY;
 
     type Text = Vec<u8>;
 

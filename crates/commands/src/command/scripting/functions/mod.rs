@@ -3,6 +3,7 @@
 //! As with [scripts](super::scripts), the leader executes a function and replicates its effects.
 
 mod cache;
+mod catalog;
 mod dump;
 mod library;
 
@@ -24,9 +25,9 @@ use crate::command::{Parsed, Read, Write, glob};
 use crate::{Access, AccessMut};
 
 pub use cache::{LibraryCache, library_reference};
+pub(crate) use catalog::{Catalog, is_index_field};
 pub(crate) use dump::parse_sources;
 pub use library::{BAD_NAME, FLAGS, Function, Library, header, is_name};
-pub(crate) use library::{find_by_function, load_readable};
 
 pub(crate) const COMMANDS: &[&Entry] = &[&FCALL, &FCALL_RO, &FUNCTION];
 
@@ -65,7 +66,7 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
                 Ok(FunctionDelete { system_key: SystemKey, name: args.at(2), is_repeated: false }
                     .into())
             })
-            .doc("O(N) in the size of all libraries", "Deletes a library and its functions."),
+            .doc("O(N) in the size of the library", "Deletes a library and its functions."),
         Entry::new("function|dump", 2, Group::Scripting, "7.0.0")
             .flags(&[Flag::Noscript])
             .categories(&[Category::Scripting])
@@ -115,7 +116,7 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
             .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
             .syntax("[REPLACE] function-code")
             .parses_to::<FunctionLoad>(parse_load)
-            .doc("O(N) in the size of all libraries", "Loads a library and returns its name."),
+            .doc("O(N) in the size of the library", "Loads a library and returns its name."),
         Entry::new("function|restore", -3, Group::Scripting, "7.0.0")
             .flags(&[Flag::Write, Flag::Denyoom, Flag::Noscript])
             .categories(&[Category::Scripting])
@@ -135,10 +136,7 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
                 "response_policy:special",
             ])
             .parses_to::<FunctionStats>(|_| Ok(FunctionStats { system_key: SystemKey }.into()))
-            .doc(
-                "O(N) in the size of all libraries",
-                "Returns library and function counts, and any long-running function.",
-            ),
+            .doc("O(1)", "Returns library and function counts, and any long-running function."),
     ]);
 
 /// A zero-sized stand-in for the libraries' system key, which routes a command to the group that
@@ -377,36 +375,34 @@ impl WriteCommand for FunctionStats {
 
 impl WriteCommand for KeepLibraries {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let mut libraries = if self.flushes { Default::default() } else { load_readable(state) };
+        let mut libraries = if self.flushes { Catalog::empty(state) } else { Catalog::load(state) };
         for Library { name, .. } in &self.libraries {
-            if libraries.remove(name).is_some() && !self.replaces {
+            if libraries.remove(name) && !self.replaces {
                 return Err(error::concat(&[b"ERR Library ", name, b" already exists"]));
             }
         }
         for library in &self.libraries {
-            let is_taken = |function: &&Function| {
-                libraries.values().any(|other| other.function(&function.name).is_some())
-            };
+            let is_taken = |function: &&Function| libraries.library_of(&function.name).is_some();
             if let Some(function) = library.functions.iter().find(is_taken) {
                 return Err(error::concat(&[b"ERR Function ", &function.name, b" already exists"]));
             }
-            libraries.insert(library.name.clone(), library.clone());
+            libraries.insert(library);
         }
-        library::store(state, &libraries)?;
+        libraries.store(state)?;
         Ok(Reply::Ok)
     }
 }
 
 impl WriteCommand for FunctionDelete {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let mut libraries = load_readable(state);
-        if libraries.remove(&self.name).is_none() {
+        let mut libraries = Catalog::load(state);
+        if !libraries.remove(&self.name) {
             if self.is_repeated {
                 return Ok(Reply::Ok);
             }
             return Err(error::fixed("ERR Library not found"));
         }
-        library::store(state, &libraries)?;
+        libraries.store(state)?;
         Ok(Reply::Ok)
     }
 }
@@ -422,7 +418,7 @@ impl ReadCommand for FunctionList {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let pattern = self.pattern.as_ref().map(|pattern| pattern.to_ascii_lowercase());
         let mut selected = Vec::new();
-        for library in library::load_all(state)?.into_values() {
+        for library in catalog::load_all(state)?.into_values() {
             if glob::matches_optional(
                 state.meter(),
                 pattern.as_deref(),
@@ -437,7 +433,7 @@ impl ReadCommand for FunctionList {
 
 impl ReadCommand for FunctionDump {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(Reply::Bulk(dump::dump(&library::load_all(state)?)))
+        Ok(Reply::Bulk(dump::dump(&catalog::load_all(state)?)))
     }
 }
 
@@ -463,11 +459,11 @@ pub(crate) fn stats(state: &dyn Access, running: Option<Running>) -> Reply {
             ("duration_ms", Reply::Integer(millis.cast_signed())),
         ])
     });
-    let libraries = load_readable(state);
-    let count = |count: usize| Reply::Integer(count as i64);
+    let totals = Catalog::load(state).totals();
+    let count = |count: u64| Reply::Integer(count.cast_signed());
     let engine = map([
-        ("libraries_count", count(libraries.len())),
-        ("functions_count", count(libraries.values().map(|library| library.functions.len()).sum())),
+        ("libraries_count", count(totals.libraries)),
+        ("functions_count", count(totals.functions)),
     ]);
     map([("running_script", running), ("engines", map([("LUA", engine)]))])
 }
@@ -504,7 +500,8 @@ fn text(text: &'static str) -> Reply {
 
 impl ReadCommand for LibrariesOf {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let library = |name: &Bytes| match find_by_function(state, name) {
+        let catalog = Catalog::load(state);
+        let library = |name: &Bytes| match catalog.library_of(name) {
             Some(library) => Reply::Bulk(library.to_bytes()),
             None => Reply::Nil,
         };
@@ -560,7 +557,7 @@ pub fn accesses_system_key(command: &Parsed) -> bool {
 
 impl ReadCommand for RefusedCall {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        match find_by_function(state, &self.function) {
+        match Catalog::load(state).library_of(&self.function) {
             Some(_) => Err(self.refusal.clone()),
             None => Err(error::fixed(NOT_FOUND)),
         }
