@@ -227,6 +227,16 @@ impl<P: Payload> Raft<P> {
         self.lead = Some(lead);
     }
 
+    /// Returns the index of the oldest snapshot that this replica is sending. Its receiver needs the
+    /// log after that index.
+    pub fn oldest_snapshot_in_transfer(&self) -> Option<Index> {
+        let indexes = self.lead.as_ref()?.peers.iter().filter_map(|peer| match &peer.state {
+            ProgressState::Snapshot(Some(transfer)) => Some(transfer.meta.id.index),
+            _ => None,
+        });
+        indexes.min()
+    }
+
     /// Returns the highest index that can be compacted without disrupting a snapshot.
     pub(crate) fn compaction_limit(&self) -> Index {
         if self.snapshots.building || self.is_installing() {

@@ -1,11 +1,11 @@
 //! The invariant of automatic moves: no copy fills a disk, and no repair or rebalancing lowers the
 //! number of failures that a group with slots tolerates.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use kontiki_shard::MoveId;
-use kontiki_types::{GroupId, Instant, Member, NodeId};
+use kontiki_types::{CollectBTree, GroupId, Instant, Member, NodeId};
 
 use crate::invariants::{Checked, Violation};
 use crate::store_cluster::StoreCluster;
@@ -13,10 +13,38 @@ use crate::store_cluster::StoreCluster;
 /// The time after which all nodes know of a failure.
 const DETECTION_TIME: Duration = Duration::from_secs(5);
 
+/// How long a copy's writes count towards a full disk. A state is charged to its disk only
+/// periodically.
+const COPY_WINDOW: Duration = Duration::from_secs(2);
+
+/// The least that recent copies must have written to be the cause of a full disk: one log segment.
+/// Groups without data may be copied to any disk.
+const COPIED_BYTES_MIN: u64 = 128 << 10;
+
+/// The space that a disk is given if the workload has filled it.
+const WORKLOAD_BYTES: u64 = 500 << 10;
+
+/// The bytes that copies have recently written to one disk.
+struct RecentCopies {
+    /// The last sample of [`StoreCluster::copied_bytes`].
+    last: u64,
+    growth: VecDeque<(Instant, u64)>,
+}
+
+impl RecentCopies {
+    /// Adds a sample, and returns the growth within [`COPY_WINDOW`].
+    fn update(&mut self, sample: u64, now: Instant) -> u64 {
+        let last = std::mem::replace(&mut self.last, sample);
+        self.growth.push_back((now, sample.saturating_sub(last)));
+        self.growth.retain(|(at, _)| now.since(*at) <= COPY_WINDOW);
+        self.growth.iter().map(|(_, bytes)| bytes).sum()
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Harmlessness {
     /// The nodes whose disks have room for the workload, but not for every copy.
-    pub(super) tight: BTreeSet<NodeId>,
+    tight: BTreeMap<NodeId, RecentCopies>,
     pub(super) hung: BTreeSet<NodeId>,
     /// The nodes whose removal an operator has ordered, whatever it costs.
     pub(super) leaving: BTreeSet<NodeId>,
@@ -26,14 +54,15 @@ pub(super) struct Harmlessness {
 }
 
 impl Harmlessness {
-    pub(super) fn check(&mut self, cluster: &StoreCluster) -> Checked {
-        // A power loss restores the files whose deletion was not synced, which no copy has written.
-        let mut running = self.tight.iter().filter(|node| cluster.is_running(**node));
-        if let Some(node) = running.find(|node| cluster.is_disk_full(**node)) {
-            let (used, capacity) = cluster.disk(*node).usage();
-            let message = format!("node {node} uses {used} of {capacity} bytes");
-            return Err(Violation::new("No copy fills a disk", message));
-        }
+    /// Sets the nodes whose disks are tight from now on.
+    pub(super) fn set_tight(&mut self, nodes: &[NodeId], cluster: &StoreCluster) {
+        let copies =
+            |node| RecentCopies { last: cluster.copied_bytes(node), growth: VecDeque::new() };
+        self.tight = nodes.iter().map(|&node| (node, copies(node))).collect_btree();
+    }
+
+    pub(super) fn check(&mut self, cluster: &mut StoreCluster) -> Checked {
+        self.check_disks(cluster)?;
         for node in cluster.node_ids() {
             if cluster.is_running(node) && !self.hung.contains(&node) {
                 self.failed_since.remove(&node);
@@ -43,6 +72,26 @@ impl Harmlessness {
         }
         cluster.groups().into_iter().try_for_each(|group| self.check_voters(cluster, group))?;
         self.check_new_migrations(cluster)
+    }
+
+    fn check_disks(&mut self, cluster: &mut StoreCluster) -> Checked {
+        for (&node, copies) in &mut self.tight {
+            let copied = copies.update(cluster.copied_bytes(node), cluster.now());
+            // A power loss restores the files whose deletion was not synced, which no copy has written.
+            if !cluster.is_running(node) || !cluster.is_disk_full(node) {
+                continue;
+            }
+            if copied >= COPIED_BYTES_MIN {
+                let (used, capacity) = cluster.disk(node).usage();
+                let message = format!(
+                    "node {node} uses {used} of {capacity} bytes, of which copies have just written {copied}"
+                );
+                return Err(Violation::new("No copy fills a disk", message));
+            }
+            // A long log outgrows any tight disk, whose purpose is to be too small only for copies.
+            cluster.set_free_space(node, WORKLOAD_BYTES);
+        }
+        Ok(())
     }
 
     fn check_voters(&mut self, cluster: &StoreCluster, group: GroupId) -> Checked {

@@ -9,7 +9,7 @@ use kontiki_replica::GroupConfig;
 use kontiki_replica::membership::AutomationSettings;
 use kontiki_resp::Reply;
 use kontiki_routing::RoutingTable;
-use kontiki_types::{CollectBTree, Instant, NodeId};
+use kontiki_types::{Instant, NodeId};
 
 use super::harmlessness::Harmlessness;
 use super::{AutomaticMoves, Fleet, Operator};
@@ -45,7 +45,7 @@ pub(crate) struct SimulatedFleet {
     pub(crate) workload: ListAppend,
     pub(crate) guarantees: GuaranteeClients,
     /// The invariant of automatic moves, in a store that has them.
-    harmlessness: Option<Harmlessness>,
+    pub(super) harmlessness: Option<Harmlessness>,
     /// Whether the workload is suspended, because writes are expected to fail.
     pub(super) is_suspended: bool,
     /// The share of the kills that are graceful shutdowns instead, per thousand.
@@ -94,6 +94,11 @@ fn operate(operator: &mut Operator<SimulatedFleet>, fleet: &mut SimulatedFleet) 
     fleet.finish(&operator.members())
 }
 
+/// Makes a fleet's first draw. With a long log, new replicas replay it instead of installing a snapshot.
+pub(super) fn keeps_long_log(random: &mut Random) -> bool {
+    random.chance(250)
+}
+
 impl SimulatedFleet {
     pub(crate) fn new(
         voters: u64,
@@ -137,8 +142,7 @@ impl SimulatedFleet {
     }
 
     fn with_config(mut config: StoreConfig, random: &mut Random) -> Result<Self, Violation> {
-        // With a long log, new replicas replay it instead of installing a snapshot.
-        let log_keep_bytes = if random.chance(250) { 4 << 20 } else { 16 << 10 };
+        let log_keep_bytes = if keeps_long_log(random) { 4 << 20 } else { 16 << 10 };
         config.group = GroupConfig { log_keep_bytes, ..GroupConfig::default() };
         config.raft.quiesce_after = random.chance(800).then_some(config.raft.heartbeat);
         config.raft.commits_can_wait = true;
@@ -298,9 +302,7 @@ impl Fleet for SimulatedFleet {
             let free = self.cluster.random().between(TIGHT_BYTES.0, TIGHT_BYTES.1);
             self.cluster.set_free_space(node, free);
         }
-        self.harmlessness
-            .iter_mut()
-            .for_each(|it| it.tight = nodes.iter().copied().collect_btree());
+        self.harmlessness.iter_mut().for_each(|it| it.set_tight(&nodes, &self.cluster));
         // No plan can account for space that has only just gone.
         self.run(Duration::from_millis(1200)).map(|()| true)
     }
@@ -344,7 +346,7 @@ impl Fleet for SimulatedFleet {
                     self.send_transaction();
                     self.guarantees.tick(&mut self.cluster)?;
                 }
-                self.harmlessness.iter_mut().try_for_each(|it| it.check(&self.cluster))?;
+                self.harmlessness.iter_mut().try_for_each(|it| it.check(&mut self.cluster))?;
             }
             self.cluster.run_until(end.min(self.tick_at), |_| false)?;
             for call in self.cluster.take_completed() {

@@ -6,9 +6,10 @@ use kontiki_routing::FIRST_GROUP;
 use kontiki_testkit::form::scaled;
 use kontiki_types::NodeId;
 
+use super::simulated::keeps_long_log;
 use super::{AutomaticMoves, Fleet, Operator, SimulatedFleet};
 use crate::history::Request;
-use crate::invariants::Checked;
+use crate::invariants::{Checked, Violation};
 use crate::random::Random;
 use crate::seeds::each_seed;
 
@@ -72,6 +73,47 @@ fn repair_fills_no_disk() {
     each_incident("repair_fills_no_disk", 4, 3, |operator, fleet, moves| {
         operator.lose_node_on_tight_disks(fleet, NodeId(4), moves)
     });
+}
+
+/// Returns three nodes that keep their whole log, which a new replica therefore replays.
+fn fleet_with_long_log() -> Result<SimulatedFleet, Violation> {
+    let moves = AutomaticMoves::new(false, 0);
+    let seed = (1..).find(|seed| keeps_long_log(&mut Random::new(*seed))).expect("there is one");
+    let mut fleet = SimulatedFleet::automatic(3, 0, moves, &mut Random::new(seed))?;
+    fleet.run(Duration::from_secs(3))?;
+    Ok(fleet)
+}
+
+fn tighten(fleet: &mut SimulatedFleet, node: NodeId) {
+    fleet.cluster.set_free_space(node, 400 << 10);
+    fleet.harmlessness.iter_mut().for_each(|it| it.set_tight(&[node], &fleet.cluster));
+}
+
+#[test]
+fn disk_that_the_workload_fills_is_not_blamed_on_a_copy() -> Checked {
+    let (mut fleet, node) = (fleet_with_long_log()?, NodeId(3));
+    tighten(&mut fleet, node);
+    let capacity = fleet.cluster.disk(node).usage().1;
+    fleet.write_bulk()?;
+    assert!(fleet.cluster.disk(node).usage().1 > capacity, "the disk was never full");
+    Ok(())
+}
+
+/// The space vanishes once the copy has been admitted, and the copy outruns the node's next report.
+#[test]
+fn disk_that_a_copy_fills_is_a_violation() -> Checked {
+    let (mut fleet, node) = (fleet_with_long_log()?, NodeId(4));
+    fleet.write_bulk()?;
+    fleet.start(node, 4)?;
+    let end = fleet.cluster.now() + Duration::from_secs(10);
+    while !fleet.cluster.has_replica(FIRST_GROUP, node) {
+        assert!(fleet.cluster.now() < end, "the copy does not start");
+        fleet.run(Duration::from_micros(100))?;
+    }
+    tighten(&mut fleet, node);
+    let violation = fleet.run(Duration::from_secs(2)).expect_err("the copy does not fit");
+    assert_eq!(violation.property, "No copy fills a disk", "{violation}");
+    Ok(())
 }
 
 /// Scripts are in no slot, so the estimate misses them. The snapshot passes the receiver's check, and

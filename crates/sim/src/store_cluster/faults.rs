@@ -26,6 +26,8 @@ impl Node {
             max_version,
             cluster_version: max_version,
             disk,
+            is_disk_shrunk: false,
+            copied_bytes: 0,
             engine: Some(MemoryEngine::new()),
             running: None,
             generation: 0,
@@ -269,6 +271,7 @@ impl StoreCluster {
             node.log.charge_states(|| node.stage.stage.engine().stored_bytes());
         });
         self.disk(node).set_capacity(self.disk(node).usage().0 + bytes);
+        self.nodes.get_mut(&node).into_iter().for_each(|node| node.is_disk_shrunk = true);
     }
 
     /// Returns whether a node's disk has less free space than its log demands.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_kv::{Machine, QueryAnswer};
-use kontiki_raft::{Membership, PeerState, Role};
+use kontiki_raft::{Membership, Role};
 use kontiki_replica::GroupStatus;
 use kontiki_replica::ownership::{self, CONTROLLER, owned_slots_of};
 use kontiki_routing::NodeInfo;
@@ -77,14 +77,6 @@ impl StoreCluster {
     /// Returns [`StoreCluster::membership`] for `group`.
     pub fn membership_of(&self, group: GroupId, node: NodeId) -> Option<Arc<Membership>> {
         Some(self.node(node)?.core().replica(group)?.status().membership)
-    }
-
-    /// Returns whether a node is sending a snapshot of any group.
-    pub(crate) fn is_sending_snapshot(&self, node: NodeId) -> bool {
-        let replica = |group| self.node(node)?.core().replica(group);
-        let mut peers =
-            self.groups().into_iter().filter_map(replica).flat_map(|it| it.status().peers);
-        peers.any(|peer| matches!(peer.state, PeerState::Snapshot { .. }))
     }
 
     /// Returns whether a running node has a replica of any group.

@@ -10,6 +10,7 @@ mod apply_stage;
 mod checks;
 mod client;
 mod clock;
+mod copies;
 mod describe;
 mod durable_log;
 mod execution;
@@ -151,6 +152,9 @@ struct Node {
     /// The cluster version of its directory, saved while the node is down.
     cluster_version: ClusterVersion,
     disk: SimDisk,
+    /// Whether its disk has ever been shrunk, and the bytes that copies have written to it since.
+    is_disk_shrunk: bool,
+    copied_bytes: u64,
     /// The state engine as left by a crash; `None` while the node is running.
     engine: Option<MemoryEngine>,
     running: Option<Running>,

@@ -71,6 +71,7 @@ impl StoreCluster {
                 NodeOutput::Applied { group, before, entry: (entry, payload) } => {
                     let content = durable_log::payload(payload.as_ref());
                     self.trace_hash = mix(self.trace_hash, content);
+                    self.count_copied_entry(id, group, payload.as_ref());
                     self.record_step(id, group, entry.index, payload.as_ref());
                     let cluster_version = payload.as_ref().and_then(Proposal::raises_to);
                     self.check_group(group, |checks| {
@@ -86,6 +87,7 @@ impl StoreCluster {
                 }
                 NodeOutput::Installed { group, is_migrating } => {
                     self.log_trace(|| format!("g{group} n{id} installed a snapshot"));
+                    self.count_copied_state(id, group);
                     self.installs_in_move += u64::from(is_migrating);
                     if group != CONTROLLER {
                         self.record_skip(group, id);

@@ -298,20 +298,18 @@ impl Swarm {
         self.cluster.check_states_agree()?;
         let groups = self.cluster.groups();
         for node in self.cluster.running() {
-            let Some((segments, inputs, _)) = self.cluster.sizes(node) else { continue };
+            let Some((_, inputs, _)) = self.cluster.sizes(node) else { continue };
             let config = &self.plan.config;
             let retained = config.group.log_keep_bytes * 4 * groups.len() as u64;
             let collections_slack =
                 if self.plan.collection_clients > 0 { COLLECTIONS_LOG_BYTES } else { 0 };
             let bank_slack = if self.plan.bank_clients > 0 { BANK_LOG_BYTES } else { 0 };
             let slack = SEGMENT_SLACK * config.segment_bytes + collections_slack + bank_slack;
-            let bound = retained + slack;
-            // A leader retains the log after a snapshot until the follower has installed it.
-            let is_log_too_long = segments > bound && !self.cluster.is_sending_snapshot(node);
-            if is_log_too_long || inputs > INPUTS_MAX {
+            self.cluster.check_log_size(node, retained + slack)?;
+            if inputs > INPUTS_MAX {
                 return Err(Violation::new(
                     "Everything is bounded",
-                    format!("{node} has {segments} bytes of log and {inputs} queued inputs"),
+                    format!("{node} has {inputs} queued inputs"),
                 ));
             }
         }
