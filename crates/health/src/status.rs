@@ -3,7 +3,7 @@
 use kontiki_net::proto::{self, InspectResponse, MembershipEntry};
 use kontiki_raft::PeerState;
 use kontiki_replica::membership::PlacementPlanner;
-use kontiki_replica::{Core, Disagreement, GroupStatus};
+use kontiki_replica::{Core, Disagreement, GroupStatus, StallCause, StalledMigration};
 use kontiki_routing::NodeInfo;
 use kontiki_types::{GroupId, NodeId};
 
@@ -20,6 +20,8 @@ pub struct StatusReport {
     pub planner: PlacementPlanner,
     /// The cluster-wide settings on which the nodes' files differ.
     pub disagreements: Vec<Disagreement>,
+    /// The slot migrations out of locally led groups that make no progress.
+    pub stalled_migrations: Vec<StalledMigration>,
 }
 
 impl StatusReport {
@@ -31,6 +33,7 @@ impl StatusReport {
             without_state: core.withheld().collect(),
             planner: core.planner(),
             disagreements: core.setting_disagreements(),
+            stalled_migrations: core.stalled_migrations().to_vec(),
         }
     }
 }
@@ -43,7 +46,21 @@ pub fn inspect(identity: (u64, NodeId), report: StatusReport) -> InspectResponse
         joint: replica.raft.membership.is_joint(),
     });
     let memberships = memberships.collect();
-    InspectResponse { status: Some(cluster_status(identity, report)), memberships }
+    let stalled_migrations = report.stalled_migrations.iter().map(stalled_migration).collect();
+    InspectResponse {
+        status: Some(cluster_status(identity, report)),
+        memberships,
+        stalled_migrations,
+    }
+}
+
+fn stalled_migration(stalled: &StalledMigration) -> proto::StalledMigration {
+    let cause = match stalled.cause {
+        StallCause::Aborts => "its attempts keep being aborted",
+        StallCause::Writes => "its keys are written faster than they are copied",
+        StallCause::Waiting => "its next step does not succeed",
+    };
+    proto::StalledMigration { from: stalled.from.0, to: stalled.to.0, cause: cause.to_owned() }
 }
 
 /// Converts the node's status report to its `ClusterStatus` response.

@@ -24,7 +24,7 @@ impl Survey {
         let running = running.iter().map(|core| inspect((0, core.me().id), StatusReport::of(core)));
         let waiting = waiting.iter().map(|node| InspectResponse {
             status: Some(ClusterStatusResponse { node: node.0, ..Default::default() }),
-            memberships: Vec::new(),
+            ..Default::default()
         });
         Self::new(&routing, &polling.planner(), running.chain(waiting))
             .with_health(Arc::clone(polling.health()))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kontiki_net::proto::{
     ClusterStatusResponse, Condition, GroupStatus, HealthResponse, InspectResponse,
-    MembershipEntry, NodeStatus, ReplicaStatus,
+    MembershipEntry, NodeStatus, ReplicaStatus, StalledMigration,
 };
 use kontiki_replica::health::Sickness;
 use kontiki_routing::{NodeInfo, Readiness};
@@ -38,6 +38,7 @@ fn healthy(voters: u64) -> Survey {
             replicas: [(1, status)].into(),
             memberships: [].into(),
             without_state: Vec::new(),
+            stalled_migrations: Vec::new(),
         }
     };
     Survey {
@@ -85,7 +86,7 @@ fn node_without_replicas_is_not_healthy_until_its_directory_is_admitted() {
     for (known, expected) in [(4, Condition::Healthy), (40, Condition::CatchingUp)] {
         let own = NodeStatus { id: 4, incarnation: 4, ..NodeStatus::default() };
         let status = ClusterStatusResponse { node: 4, nodes: vec![own], ..Default::default() };
-        let response = InspectResponse { status: Some(status), memberships: Vec::new() };
+        let response = InspectResponse { status: Some(status), ..Default::default() };
         let known = NodeInfo { incarnation: Incarnation(known), ..NodeInfo::default() };
         let mut survey = healthy(3);
         survey.nodes.insert(4);
@@ -106,6 +107,19 @@ fn starting_node_is_not_healthy_even_without_a_vote() {
     survey.reports.insert(4, starting);
     let summary = verdict(&survey).summary;
     assert_eq!(summary, "Degraded, but any one more node can fail: node 4 is catching up");
+}
+
+#[test]
+fn stalled_migration_is_not_healthy() {
+    let mut survey = healthy(3);
+    let stalled = StalledMigration { from: 1, to: 2, cause: "a cause".to_owned() };
+    report(&mut survey, 3).stalled_migrations.push(stalled);
+    let health = verdict(&survey);
+    assert_eq!(
+        health.summary,
+        "Degraded: a slot migration makes no progress; any one node can fail"
+    );
+    assert!(health.advice[0].contains("group 2 is stalled: a cause. Check the log of node 3,"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The sentences of the health verdict.
 
-use kontiki_net::proto::{Condition, GroupHealth, HealthResponse, NodeHealth};
+use kontiki_net::proto::{Condition, GroupHealth, HealthResponse, NodeHealth, StalledMigration};
 use kontiki_replica::Disagreement;
 use kontiki_replica::health::Sickness;
 use kontiki_types::{NodeId, SLOTS};
@@ -109,6 +109,16 @@ pub(crate) fn duplicate(node: NodeId, [first, second]: [u32; 2]) -> String {
     format!(
         "Processes {first} and {second} run as node {node}, on copies of one data directory. Stop \
          the clone. If this message stays, restart the original."
+    )
+}
+
+pub(crate) fn stalled_migration(
+    node: u64,
+    StalledMigration { from, to, cause }: &StalledMigration,
+) -> String {
+    format!(
+        "The slot migration from group {from} to group {to} is stalled: {cause}. Check the log of \
+         node {node}, and the load on both groups."
     )
 }
 

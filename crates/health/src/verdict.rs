@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kontiki_net::proto::{
     Condition, GroupHealth, GroupStatus, HealthResponse, InspectResponse, MembershipEntry,
-    NodeHealth, ReplicaHealth,
+    NodeHealth, ReplicaHealth, StalledMigration,
 };
 use kontiki_replica::health::ClusterHealth;
 use kontiki_routing::{NodeInfo, Readiness};
@@ -31,6 +31,7 @@ pub(crate) struct NodeReport {
     /// Empty for a node of a release that does not report them.
     pub(crate) memberships: BTreeMap<u32, MembershipEntry>,
     pub(crate) without_state: Vec<u32>,
+    pub(crate) stalled_migrations: Vec<StalledMigration>,
 }
 
 impl NodeReport {
@@ -46,6 +47,7 @@ impl NodeReport {
             replicas: status.groups.into_iter().map(|group| (group.id, group)).collect_btree(),
             memberships: response.memberships.into_iter().map(|it| (it.group, it)).collect_btree(),
             without_state: status.without_state,
+            stalled_migrations: response.stalled_migrations,
         }
     }
 }
@@ -123,6 +125,14 @@ impl Survey {
             groups,
         };
         sickness::amend(&self.health, &mut verdict);
+        if let Some((node, migration)) = self
+            .reports
+            .iter()
+            .find_map(|(node, report)| Some((*node, report.stalled_migrations.first()?)))
+        {
+            text::qualify(&mut verdict, "Degraded", "a slot migration makes no progress");
+            verdict.advice.push(text::stalled_migration(node, migration));
+        }
         verdict
     }
 

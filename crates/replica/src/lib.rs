@@ -47,7 +47,8 @@ pub use change_feed::FeedOutput;
 pub use effect::{Effect, ScriptTrace, TimeClass};
 pub use group::{GroupConfig, GroupStatus, required_version};
 pub use migrator::{
-    Inspection, InspectionResult, Migrator, MigratorLimits, MigratorOutput, Report,
+    Inspection, InspectionResult, Migrator, MigratorLimits, MigratorOutput, Report, StallCause,
+    StalledMigration,
 };
 pub use peer::{
     BootId, EventSetting, Forwarded, ForwardedAnswer, ForwardedId, ForwardedRequest, Frame,

@@ -72,7 +72,10 @@ impl Migrations {
                 }
                 context.submit(StageRequest::Inspect { group, ticket, look });
             }
-            MigratorOutput::Throttle { group, slots } => context.core.throttle(group, slots),
+            MigratorOutput::Throttle { group, slots, key_bytes_min } => {
+                context.core.throttle(group, slots, key_bytes_min);
+            }
+            MigratorOutput::Stalled(stalled) => context.core.set_stalled_migrations(stalled),
             MigratorOutput::PauseIo => context.core.pause_background_io(),
             MigratorOutput::Report(report @ Report::Stage { side, stage, .. })
                 if self.has_failpoints =>

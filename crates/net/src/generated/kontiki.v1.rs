@@ -2545,6 +2545,19 @@ pub struct InspectResponse {
     pub status: ::core::option::Option<ClusterStatusResponse>,
     #[prost(message, repeated, tag = "2")]
     pub memberships: ::prost::alloc::vec::Vec<MembershipEntry>,
+    /// The slot migrations out of the groups that the node leads which make no progress.
+    #[prost(message, repeated, tag = "3")]
+    pub stalled_migrations: ::prost::alloc::vec::Vec<StalledMigration>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StalledMigration {
+    #[prost(uint32, tag = "1")]
+    pub from: u32,
+    #[prost(uint32, tag = "2")]
+    pub to: u32,
+    /// The reason, as a clause.
+    #[prost(string, tag = "3")]
+    pub cause: ::prost::alloc::string::String,
 }
 /// The latest membership entry in a replica's log, which may be uncommitted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

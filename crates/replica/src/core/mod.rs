@@ -47,6 +47,7 @@ use crate::effect::Effect;
 use crate::group::{Group, GroupConfig, GroupContext};
 use crate::maxmemory::MaxMemory;
 use crate::messaging::Messaging;
+use crate::migrator::StalledMigration;
 use crate::peer::{
     EventSetting, Frame, FrameError, LimitSetting, Notice, PeerMessage, SeenFrames, info_frame,
 };
@@ -155,6 +156,7 @@ pub struct Core {
     internal: InternalRequests,
     blocked_clients: BlockedClients,
     wait_queues: WaitQueues,
+    stalled_migrations: Vec<StalledMigration>,
     held_replies: HeldReplies,
     queues: Queues,
 }
@@ -208,6 +210,7 @@ impl Core {
             internal: InternalRequests::default(),
             blocked_clients: BlockedClients::default(),
             wait_queues: WaitQueues::default(),
+            stalled_migrations: Vec::new(),
             held_replies: HeldReplies::default(),
             queues: Queues::default(),
         };

@@ -17,6 +17,7 @@ use crate::effect::Effect;
 use crate::group::{AppliedState, Group, GroupStatus};
 use crate::membership::NodeState;
 use crate::membership::message::MembershipMessage;
+use crate::migrator::StalledMigration;
 use crate::ownership::CONTROLLER;
 use crate::placement::generation_of;
 
@@ -163,11 +164,21 @@ impl Core {
     }
 
     /// Throttles writes to migrating slots of a locally led group for one second, because they are
-    /// outpacing the copy.
-    pub fn throttle(&mut self, group: GroupId, slots: SlotSet) {
+    /// outpacing the copy. A write is charged at least `key_bytes_min` per key.
+    pub fn throttle(&mut self, group: GroupId, slots: SlotSet, key_bytes_min: u64) {
         if let Some(group) = self.context.replicas.get_mut(group) {
-            group.throttle(slots, self.context.now);
+            group.throttle(slots, key_bytes_min, self.context.now);
         }
+    }
+
+    /// Sets the migrations of locally led groups that make no progress.
+    pub fn set_stalled_migrations(&mut self, stalled: Vec<StalledMigration>) {
+        self.stalled_migrations = stalled;
+    }
+
+    /// Returns the migrations of locally led groups that make no progress.
+    pub fn stalled_migrations(&self) -> &[StalledMigration] {
+        &self.stalled_migrations
     }
 
     /// Limits the clients' writes to a group that this node leads, for the next two seconds.

@@ -447,8 +447,8 @@ impl Group {
     }
 
     /// Throttles writes to migrating slots. Has an effect only on the leader.
-    pub(crate) fn throttle(&mut self, slots: SlotSet, now: Instant) {
-        self.throttle.begin(slots, now);
+    pub(crate) fn throttle(&mut self, slots: SlotSet, key_bytes_min: u64, now: Instant) {
+        self.throttle.begin(slots, key_bytes_min, now);
     }
 
     pub(crate) fn limit_write_rate(&mut self, bytes_per_second: u64, now: Instant) {

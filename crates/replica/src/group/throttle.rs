@@ -21,6 +21,9 @@ const BYTES_PER_SECOND: u64 = 8 << 20;
 /// Burst allowance after an idle period, as time at the full rate.
 const BURST: Duration = Duration::from_millis(20);
 
+/// The most that one entry is charged for its number of keys, so that a long pipeline starves no one.
+const KEYS_CHARGE_MAX: u64 = BYTES_PER_SECOND / 4;
+
 /// How long throttling lasts after its last renewal.
 const THROTTLE_DURATION: Duration = Duration::from_secs(1);
 
@@ -28,6 +31,8 @@ const THROTTLE_DURATION: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 struct ThrottledSlots {
     slots: SlotSet,
+    /// The least charge per key, since a small write may dirty a whole page.
+    key_bytes_min: u64,
     until: Instant,
     /// The time at which the admitted bytes are paid off.
     paid_at: Instant,
@@ -71,11 +76,13 @@ pub(super) struct Throttle {
 
 impl Throttle {
     /// Starts or renews throttling of `slots`.
-    pub(super) fn begin(&mut self, slots: SlotSet, now: Instant) {
+    pub(super) fn begin(&mut self, slots: SlotSet, key_bytes_min: u64, now: Instant) {
         let until = now + THROTTLE_DURATION;
         match self.limiters.iter_mut().find(|limiter| limiter.slots == slots) {
-            Some(limiter) => limiter.until = until,
-            None => self.limiters.push(ThrottledSlots { slots, until, paid_at: now }),
+            Some(limiter) => (limiter.until, limiter.key_bytes_min) = (until, key_bytes_min),
+            None => {
+                self.limiters.push(ThrottledSlots { slots, key_bytes_min, until, paid_at: now })
+            }
         }
     }
 
@@ -139,6 +146,7 @@ impl Throttle {
             return false;
         }
         let bytes = (request.command.len() * keys / slots.len()) as u64;
+        let bytes = bytes.max(KEYS_CHARGE_MAX.min(keys as u64 * limiter.key_bytes_min));
         let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / BYTES_PER_SECOND);
         limiter.paid_at = limiter.paid_at.max(now) + cost;
         true
@@ -187,12 +195,20 @@ mod tests {
     }
 
     #[test]
+    fn small_writes_are_charged_the_minimum_per_key() {
+        let (mut throttle, slot) = (Throttle::default(), Slot::default());
+        throttle.begin(SlotSet::range(slot, slot), 8 << 10, Instant(0));
+        let admitted = (0..9000).filter(|at| throttle.admits(&append(slot, 1), Instant(at * 100)));
+        assert!((900..1000).contains(&admitted.count()));
+    }
+
+    #[test]
     fn limits_only_throttled_slots() {
         let slot = |number| Slot::new(number).unwrap();
         let mut throttle = Throttle::default();
         let at = |millis: u64| Instant(millis * 1000);
         assert!(throttle.admits(&append(slot(5), 1 << 20), at(0)));
-        throttle.begin(SlotSet::range(slot(5), slot(9)), at(0));
+        throttle.begin(SlotSet::range(slot(5), slot(9)), 0, at(0));
         let mut admitted = 0;
         for millis in 0..900 {
             while throttle.admits(&append(slot(7), 64 << 10), at(millis)) {

@@ -10,6 +10,7 @@
 //!   target's progress is then queried.
 //! - Copying is rate-limited to protect the latency of client writes. The limit is lifted during
 //!   cutover, when clients are waiting.
+//! - Catch-up ends once few rows are dirty, or once further passes would be futile (`catch_up`).
 //! - The slots are measured before they are copied. If they are too large for one cutover, the
 //!   excess is split off into a separate migration. The rest continues as a new attempt, since an
 //!   earlier leader of the source may have started copying all of it.
@@ -21,6 +22,7 @@
 //! The module uses no I/O, clock or randomness. The caller sets the time, executes the requests and
 //! inspections, and reports their results.
 
+mod catch_up;
 mod polling;
 mod task;
 
@@ -37,7 +39,7 @@ use kontiki_shard::{
     source_stage, source_step, target_stage, target_step,
 };
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot, Term};
+use kontiki_types::{ClientId, GroupId, Index, Instant, LogTime, Seq, Slot, Term};
 use kontiki_values::Store;
 
 use crate::ownership::{
@@ -70,14 +72,15 @@ pub struct MigratorLimits {
     /// Interval at which the dirty data allowed at the freeze doubles while catch-up fails to
     /// converge, up to `freeze_bytes_most`. After three intervals, writes are throttled too.
     pub patience: Duration,
-    /// Upper bound on the dirty data allowed at the freeze.
+    /// Upper bound on the dirty data allowed at the freeze, unless catch-up has stopped shrinking it.
     pub freeze_bytes_most: u64,
     /// How long before the freeze all nodes are asked to pause background I/O, so that their disk
     /// queues can drain.
     pub silence: Duration,
     /// Attempt timeout. The attempt is aborted, and another follows.
     pub attempt: Duration,
-    /// Cutover timeout. The attempt is aborted if its slots stay frozen for longer.
+    /// Cutover timeout. The attempt is aborted if its slots stay frozen for longer. A cutover that
+    /// catch-up has failed to shorten is aborted only if it makes no progress.
     pub freeze: Duration,
 }
 
@@ -134,13 +137,40 @@ pub enum MigratorOutput {
         group: GroupId,
         /// The migrating slots.
         slots: SlotSet,
+        /// The bytes that a write is charged per key, at least.
+        key_bytes_min: u64,
     },
+    /// Publish the migrations that make no progress
+    /// ([`Core::set_stalled_migrations`](crate::Core::set_stalled_migrations)).
+    Stalled(Vec<StalledMigration>),
     /// Ask all nodes to pause background I/O
     /// ([`Core::pause_background_io`](crate::Core::pause_background_io)), because a cutover is
     /// imminent or has started.
     PauseIo,
     /// A progress report.
     Report(Report),
+}
+
+/// A migration that makes no progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StalledMigration {
+    /// The source group.
+    pub from: GroupId,
+    /// The target group.
+    pub to: GroupId,
+    /// The reason.
+    pub cause: StallCause,
+}
+
+/// The reason why a migration counts as stalled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StallCause {
+    /// Its attempts keep being aborted.
+    Aborts,
+    /// Rows are dirtied as fast as they are copied, despite throttling.
+    Writes,
+    /// Its next step has not succeeded for a long time.
+    Waiting,
 }
 
 /// A migration event, for logs and metrics.
@@ -231,6 +261,8 @@ enum InspectedSide {
         estimator: Option<SizeEstimator>,
         part_bytes: u64,
         chunks_max: usize,
+        /// The size above which a chunk takes several entries.
+        large_bytes: usize,
     },
     Target,
 }
@@ -244,6 +276,8 @@ pub struct InspectionResult {
     chunks: Vec<Vec<u8>>,
     stage: Option<Stage>,
     estimator: Option<SizeEstimator>,
+    /// The applied index at which the source was inspected.
+    applied: Index,
 }
 
 impl InspectionResult {
@@ -254,7 +288,7 @@ impl InspectionResult {
             }
             _ => None,
         });
-        Self { chunks: chunks.collect(), steps, stage, estimator }
+        Self { chunks: chunks.collect(), steps, stage, estimator, applied: Index(0) }
     }
 }
 
@@ -332,6 +366,7 @@ impl Inspection {
                 estimator,
                 part_bytes,
                 chunks_max,
+                large_bytes,
             } => {
                 // Checksum the slots while they are copied, so that little is left to do during
                 // cutover.
@@ -363,9 +398,10 @@ impl Inspection {
                 }
                 let mut steps = vec![step];
                 if stage == Some(Stage::Frozen) {
-                    append_cutover_steps(&source, *chunks_max, &mut steps)?;
+                    append_cutover_steps(&source, *chunks_max, *large_bytes, &mut steps)?;
                 }
                 let mut inspection = InspectionResult::new(steps, stage, estimator.clone());
+                inspection.applied = machine.applied().index;
                 // Measure the slots before opening the export, and split the migration if they are
                 // too large.
                 let opens = matches!(
@@ -397,14 +433,19 @@ impl Inspection {
 }
 
 /// Appends up to `steps_max` steps in total during cutover, each assuming that the earlier chunks
-/// have arrived. Clients are waiting, so a small remainder is sent after a single inspection.
+/// have arrived. Clients are waiting, so a small remainder is sent after a single inspection. No step
+/// follows a chunk of several entries, since it would overtake that chunk.
 fn append_cutover_steps<S: Store>(
     source: &Source<'_, SourceRows<'_, S>>,
     steps_max: usize,
+    large_bytes: usize,
     steps: &mut Vec<Step>,
 ) -> Result<(), MachineError> {
     let Some(mut target) = source.target.cloned() else { return Ok(()) };
+    // Half the limit leaves ample room for the command's other fields.
+    let is_large = |op: &GroupOp| matches!(op, GroupOp::Chunk { payload, .. } if payload.len() > large_bytes / 2);
     while let Some(Step::Send(sent)) = steps.last()
+        && !is_large(&sent.op)
         && target.expect(sent)
         && steps.len() < steps_max
     {
@@ -453,6 +494,8 @@ pub struct Migrator {
     /// The attempt that is in or about to enter cutover, and when that claim expires.
     cutover: Option<(TaskId, Tag, Instant)>,
     tasks: BTreeMap<TaskId, Task>,
+    /// The stalled migrations, as last reported.
+    stalled: Vec<StalledMigration>,
     /// Earliest time for the next chunk under the copy rate limit.
     copy_at: Instant,
     now: Instant,
@@ -477,6 +520,7 @@ impl Migrator {
             polling: Polling::default(),
             cutover: None,
             tasks: BTreeMap::new(),
+            stalled: Vec::new(),
             copy_at: Instant(0),
             now: Instant(0),
             log_time: LogTime(0),
@@ -528,6 +572,7 @@ impl Migrator {
     pub fn poll(&mut self) -> Vec<MigratorOutput> {
         self.poll_controller();
         self.inspect_due_tasks();
+        self.report_stalls();
         core::mem::take(&mut self.outputs)
     }
 

@@ -8,11 +8,12 @@ use kontiki_shard::{
     Call, GroupCommand, GroupOp, ImportStage, ImportStatus, Limits, Move, MoveAnswer, MoveId, Op,
     Phase, Query, Side, Stage, Step, Verdict, activation, complete_step,
 };
-use kontiki_types::{GroupId, Instant, LogTime};
+use kontiki_types::{GroupId, Index, Instant, LogTime};
 
+use super::catch_up::Convergence;
 use super::{
     InspectedSide, Inspection, InspectionResult, Migrator, MigratorLimits, MigratorOutput, Purpose,
-    Report,
+    Report, StallCause, StalledMigration,
 };
 use crate::ownership::CONTROLLER;
 
@@ -30,10 +31,12 @@ const IO_PAUSE_FACTOR: u32 = 3;
 const BACKOFF: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-/// Throttling starts after this many `patience` intervals of catch-up, and is renewed every
-/// `THROTTLE_INTERVAL`.
-const THROTTLE_AFTER_INTERVALS: u32 = 3;
+/// The interval at which throttling is renewed.
 const THROTTLE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A migration counts as stalled after this long without progress, or this many aborted attempts.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
+const STALLED_AFTER_ATTEMPTS: u32 = 4;
 
 /// One side of a migration, at a locally led group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,8 +63,11 @@ pub(super) struct Task {
     requested_freeze: bool,
     /// When the background I/O pause was requested.
     io_paused_at: Option<Instant>,
-    /// When the bulk copy ended and catch-up began.
-    catch_up_since: Option<Instant>,
+    catch_up: Convergence,
+    /// The source's applied index at the last inspection.
+    applied: Index,
+    /// When the target last accepted a chunk, or the migration reached another stage.
+    progressed_at: Instant,
     /// Time of the next renewal of throttling.
     throttle_at: Instant,
     /// The last stage reported for this attempt.
@@ -97,7 +103,9 @@ impl Task {
             frozen_at: None,
             requested_freeze: false,
             io_paused_at: None,
-            catch_up_since: None,
+            catch_up: Convergence::default(),
+            applied: Index(0),
+            progressed_at: now,
             throttle_at: Instant(0),
             stage: None,
             target: None,
@@ -144,7 +152,7 @@ impl Task {
             self.since = now;
             self.frozen_at = None;
             self.requested_freeze = false;
-            self.catch_up_since = None;
+            self.catch_up = Convergence::default();
             self.stage = None;
             self.target = None;
             self.is_copying = false;
@@ -154,14 +162,25 @@ impl Task {
         self.back_off(now);
     }
 
-    /// Returns the dirty bytes currently allowed at the freeze.
-    fn freeze_bytes(&self, limits: &MigratorLimits, now: Instant) -> u64 {
-        let elapsed = self.catch_up_since.map_or(Duration::ZERO, |since| now.since(since));
-        let interval = limits.patience.as_micros().max(1);
-        let doublings = u32::try_from(elapsed.as_micros() / interval).unwrap_or(u32::MAX);
-        let factor = 1u64.checked_shl(doublings).unwrap_or(u64::MAX);
-        let max = limits.freeze_bytes_most.max(limits.step.freeze_bytes);
-        limits.step.freeze_bytes.saturating_mul(factor).min(max)
+    /// Returns whether the attempt or its cutover has timed out.
+    fn is_late(&self, limits: &MigratorLimits, now: Instant) -> bool {
+        let cutover_end = self.frozen_at.map(|frozen_at| match self.catch_up.forced_by() {
+            // A forced cutover has any amount to send, so only the lack of progress ends it.
+            Some(pass) => frozen_at.max(self.progressed_at) + limits.freeze + pass,
+            None => frozen_at + limits.freeze,
+        });
+        cutover_end.is_some_and(|end| end <= now) || self.since + limits.attempt <= now
+    }
+
+    /// Returns why the migration makes no progress, if it does not.
+    fn stall_cause(&self, now: Instant) -> Option<StallCause> {
+        let is_retried = self.migration.tag.attempt.0 > STALLED_AFTER_ATTEMPTS;
+        match () {
+            () if self.is_finished => None,
+            () if is_retried && self.migration.phase == Phase::Planned => Some(StallCause::Aborts),
+            () if self.catch_up.is_diverging() => Some(StallCause::Writes),
+            () => (self.progressed_at + STALLED_AFTER <= now).then_some(StallCause::Waiting),
+        }
     }
 
     /// Returns whether the task can be inspected once its time has come.
@@ -208,6 +227,20 @@ impl Migrator {
         self.tasks.iter().any(|(other, task)| *other != id && task.in_flight > 0)
     }
 
+    /// Reports the stalled migrations of locally led sources, if they have changed.
+    pub(super) fn report_stalls(&mut self) {
+        let sources = self.tasks.iter().filter(|(id, _)| id.is_source);
+        let stalled = sources.filter_map(|(id, task)| {
+            let (from, to) = (id.group, task.migration.to.id);
+            Some(StalledMigration { from, to, cause: task.stall_cause(self.now)? })
+        });
+        let stalled: Vec<StalledMigration> = stalled.collect();
+        if stalled != self.stalled {
+            self.stalled.clone_from(&stalled);
+            self.outputs.push(MigratorOutput::Stalled(stalled));
+        }
+    }
+
     pub(super) fn inspect_due_tasks(&mut self) {
         let ready: Vec<TaskId> = self
             .tasks
@@ -228,17 +261,19 @@ impl Migrator {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         if task.has_failed_chunk {
             (task.has_failed_chunk, task.target) = (false, None);
+            task.catch_up.discard_pass();
         }
+        task.catch_up.end_pass(&limits, now);
         task.is_draining = false;
         task.is_inspecting = true;
-        let is_frozen_long = task.frozen_at.is_some_and(|at| at + limits.freeze <= now);
-        let is_late = is_frozen_long || task.since + limits.attempt <= now;
+        let is_late = task.is_late(&limits, now);
         let side = if id.is_source {
             let target = task.target.clone();
             // Filled in by the caller, which knows the leader's timestamp.
             let clock = LogTime(0);
             let (part_bytes, estimator) = (limits.part_bytes, task.estimator.clone());
-            let step = Limits { freeze_bytes: task.freeze_bytes(&limits, now), ..limits.step };
+            let freeze_bytes = task.catch_up.freeze_bytes(&limits, now);
+            let step = Limits { freeze_bytes, ..limits.step };
             InspectedSide::Source {
                 target,
                 clock,
@@ -247,6 +282,7 @@ impl Migrator {
                 estimator,
                 part_bytes,
                 chunks_max: limits.chunks_at_a_look,
+                large_bytes: self.large_bytes,
             }
         } else {
             InspectedSide::Target
@@ -263,11 +299,14 @@ impl Migrator {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
         task.is_inspecting = false;
-        let Some(InspectionResult { steps, chunks, stage, estimator }) = result else {
+        let Some(InspectionResult { steps, chunks, stage, estimator, applied }) = result else {
             task.not_before = now + RETRY_DELAY;
             return;
         };
-        task.estimator = estimator;
+        if task.estimator != estimator {
+            task.progressed_at = now;
+        }
+        (task.estimator, task.applied) = (estimator, applied);
         if let Some(Stage::Frozen | Stage::Complete) = stage {
             // An earlier leader may have requested the freeze.
             task.frozen_at.get_or_insert(now);
@@ -302,19 +341,22 @@ impl Migrator {
 
     /// Tracks the catch-up phase, and throttles writers that keep it from converging.
     fn track_catch_up(&mut self, id: TaskId) {
-        let (now, interval) = (self.now, self.limits.patience);
+        let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        let since = *task.catch_up_since.get_or_insert(now);
-        if since + THROTTLE_AFTER_INTERVALS * interval <= now && task.throttle_at <= now {
+        task.catch_up.begin(now);
+        if let Some(key_bytes_min) = task.catch_up.throttling(&self.limits, now)
+            && task.throttle_at <= now
+        {
             task.throttle_at = now + THROTTLE_INTERVAL;
             let slots = task.migration.slots.clone();
-            self.outputs.push(MigratorOutput::Throttle { group: id.group, slots });
+            self.outputs.push(MigratorOutput::Throttle { group: id.group, slots, key_bytes_min });
         }
     }
 
     fn report_stage(&mut self, id: TaskId, stage: Stage) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         if task.stage.replace(stage) != Some(stage) {
+            task.progressed_at = self.now;
             let attempt = task.migration.tag.attempt.0;
             let report = Report::Stage { id: id.id, attempt, side: id.side(), stage };
             self.outputs.push(MigratorOutput::Report(report));
@@ -387,7 +429,7 @@ impl Migrator {
     fn send(&mut self, id: TaskId, command: GroupCommand, chunks: &mut IntoIter<Vec<u8>>) {
         let to = command.group.id;
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        let GroupOp::Chunk { payload, .. } = &command.op else {
+        let GroupOp::Chunk { payload, reached, .. } = &command.op else {
             // The command is queued behind the chunks in flight, and the task waits only for its
             // answer.
             task.is_waiting = true;
@@ -404,6 +446,8 @@ impl Migrator {
         task.is_copying = true;
         task.bytes += bytes;
         if task.frozen_at.is_none() {
+            let indexes = (reached.changes, task.applied);
+            task.catch_up.record_chunk(bytes, indexes, &self.limits, self.now);
             let rate = self.limits.copy_bytes_per_second.max(1);
             let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
             self.copy_at = self.copy_at.max(self.now) + cost;
@@ -415,8 +459,9 @@ impl Migrator {
     pub(super) fn on_chunk_answer(&mut self, id: TaskId, result: Option<(Verdict, ImportStatus)>) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         task.in_flight = task.in_flight.saturating_sub(1);
-        if !matches!(result, Some((Verdict::Done, _))) {
-            task.has_failed_chunk = true;
+        match result {
+            Some((Verdict::Done, _)) => task.progressed_at = self.now,
+            _ => task.has_failed_chunk = true,
         }
         if let Some((_, status)) = result {
             self.log_time = self.log_time.max(status.log_time);

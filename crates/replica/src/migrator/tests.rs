@@ -26,6 +26,7 @@ struct World {
     /// Outstanding requests and inspections, each with the index of its migrator.
     outstanding: Vec<(usize, MigratorOutput)>,
     reports: Vec<Report>,
+    stalled: Vec<StalledMigration>,
     /// Whether requests are delivered in the order sent.
     in_order: bool,
     /// Number of inspections of the source between the freeze and the commit.
@@ -75,6 +76,7 @@ impl World {
             migrators: (0..2).map(migrator).collect(),
             outstanding: Vec::new(),
             reports: Vec::new(),
+            stalled: Vec::new(),
             in_order: false,
             frozen_inspections: 0,
             terms: [CONTROLLER, SOURCE, TARGET].map(|group| (group, 0)).into(),
@@ -204,6 +206,7 @@ impl World {
             MigratorOutput::Report(_)
             | MigratorOutput::Throttle { .. }
             | MigratorOutput::PauseIo => {}
+            MigratorOutput::Stalled(stalled) => self.stalled = stalled,
             MigratorOutput::Inspect { ticket, group, look: mut inspection } => {
                 let has = |wanted: fn(&Report) -> bool| self.reports.iter().any(wanted);
                 let is_frozen = has(|report| matches!(report, Report::Freezing { .. }))
@@ -412,6 +415,66 @@ fn large_migration_is_split() {
         // The slots hold a hundred keys, and a part is a few hundred bytes.
         assert!(parts.len() > 2, "{parts:?}");
     }
+}
+
+/// Plans the migration of one key's slot.
+fn plan_slot_of(world: &mut World, key: &str) {
+    let slot = Slot::of(key.as_bytes());
+    let parts = vec![(SlotSet::range(slot, slot), TARGET)];
+    assert!(matches!(world.decide(Op::Plan { at: None, parts }), Decision::Planned { .. }));
+}
+
+#[test]
+fn busy_large_values_are_copied_a_few_times() {
+    const BYTES: usize = 1200 << 10;
+    for keys in [&["bar"][..], &["{bar}1", "{bar}2", "{bar}3"]] {
+        let mut world = World { in_order: true, ..World::new(1, 0) };
+        keys.iter().for_each(|key| drop(world.set(SOURCE, key, &"x".repeat(BYTES))));
+        plan_slot_of(&mut world, "bar");
+        let (mut turns, mut appended) = (0, 0);
+        while world.moves() > 0 {
+            turns += 1;
+            assert!(turns < 1000, "the migration does not finish");
+            world.step();
+            appended += keys.iter().filter_map(|key| world.set(SOURCE, key, "y")).count();
+        }
+        let sent = world.reports.iter().map(|report| match report {
+            Report::Sent { bytes, .. } => *bytes as usize,
+            Report::GivenUp { why, .. } => panic!("{why:?}"),
+            _ => 0,
+        });
+        let copies = sent.sum::<usize>() / (keys.len() * BYTES);
+        assert!(copies <= 4, "{copies} copies of {keys:?}");
+        let expected = ["x".repeat(BYTES), "y".repeat(appended / keys.len())].concat();
+        assert!(
+            keys.iter()
+                .all(|key| world.get(TARGET, key) == Some(Reply::Bulk(expected.clone().into())))
+        );
+    }
+}
+
+#[test]
+fn migration_without_progress_is_reported_until_it_ends() {
+    let mut world = World { in_order: true, ..World::new(1, 0) };
+    world.set(SOURCE, "bar", "1");
+    plan_slot_of(&mut world, "bar");
+    while !world.reports.iter().any(|report| matches!(report, Report::Began { .. })) {
+        world.step();
+    }
+    // Every answer is lost.
+    world.loss_interval = 1;
+    let start = world.now;
+    while world.stalled.is_empty() {
+        assert!(world.now < start + 40_000, "the stall is not reported");
+        world.now += 10;
+        world.step();
+    }
+    assert!(world.now >= start + 29_000);
+    let expected = StalledMigration { from: SOURCE, to: TARGET, cause: StallCause::Waiting };
+    assert_eq!(world.stalled, [expected]);
+    (world.loss_interval, world.late) = (0, Vec::new());
+    (0..1000).for_each(|_| world.step());
+    assert_eq!((world.moves(), world.stalled), (0, Vec::new()));
 }
 
 #[test]

@@ -351,7 +351,10 @@ impl World {
                         machine.and_then(|machine| inspection.run(machine).expect("valid state"));
                     node.migrator.inspected(ticket, step);
                 }
-                MigratorOutput::Throttle { group, slots } => node.core.throttle(group, slots),
+                MigratorOutput::Throttle { group, slots, key_bytes_min } => {
+                    node.core.throttle(group, slots, key_bytes_min);
+                }
+                MigratorOutput::Stalled(stalled) => node.core.set_stalled_migrations(stalled),
                 MigratorOutput::PauseIo => node.core.pause_background_io(),
                 MigratorOutput::Report(_) => {}
             }

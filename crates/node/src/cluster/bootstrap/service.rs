@@ -167,6 +167,6 @@ impl Monitor for BootstrapService {
     ) -> Result<Response<proto::InspectResponse>, Status> {
         let node = self.0.node.as_ref().map_or(0, |node| node.id);
         let status = Some(proto::ClusterStatusResponse { node, ..Default::default() });
-        Ok(Response::new(proto::InspectResponse { status, memberships: Vec::new() }))
+        Ok(Response::new(proto::InspectResponse { status, ..Default::default() }))
     }
 }
