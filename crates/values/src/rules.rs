@@ -146,5 +146,7 @@ rules! {
         assigned_versions,
         /// The function libraries are updated in place, and have an index of their functions.
         function_index,
+        /// A stream with many consumers or pending entries is paged, however few entries it has.
+        paged_by_consumers,
     }
 }

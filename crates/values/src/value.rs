@@ -18,7 +18,7 @@ use crate::collection::sorted_set::SortedSet;
 use crate::collection::stream::Stream;
 use crate::collection::{Collection, Typed, open, read};
 use crate::layout::{self, Header};
-use crate::{BadBytes, KeyMeta, Kind};
+use crate::{BadBytes, KeyMeta, Kind, Rules};
 
 /// The value of a key.
 #[derive(Clone, Debug)]
@@ -453,6 +453,7 @@ impl Value {
         (slot, known): (Slot, Option<PageLocation>),
         edition: u64,
         may_defer: bool,
+        rules: Rules,
         put: Put<'_>,
     ) -> PagedValue {
         let unpaged = |value| PagedValue { value, location: None, is_deferred: false };
@@ -470,7 +471,9 @@ impl Value {
             is_known &= tree.location() == known.map(|location| (slot, location));
         });
         // A small collection stays in one row, unless its trees already have pages.
-        if trees == 0 || !has_pages && unshared.bytes() <= UNPAGED_BYTES_MAX {
+        // Consumer groups count, because each write may have to measure such a row by encoding it.
+        let group_bytes = if rules.paged_by_consumers() { unshared.root_row_bytes() } else { 0 };
+        if trees == 0 || !has_pages && unshared.bytes().max(group_bytes) <= UNPAGED_BYTES_MAX {
             return unpaged(Self::Collection(collection));
         }
         let is_deferred = may_defer && is_known;

@@ -45,10 +45,15 @@ impl<S: Store> Batch<'_, S> {
         let mut changes = Vec::new();
         // A migrating slot must track every dirty page, so its writes are not deferred.
         let may_defer = !self.is_tracked(slot);
-        let paged =
-            value.into_pages((slot, old_location), version, may_defer, &mut |page, change| {
+        let paged = value.into_pages(
+            (slot, old_location),
+            version,
+            may_defer,
+            self.rules,
+            &mut |page, change| {
                 changes.push((page, change));
-            });
+            },
+        );
         for (page, change) in changes {
             let generation = paged.location.map_or(0, |location| location.generation);
             self.put_page(

@@ -193,8 +193,14 @@ fn costs_do_not_grow_with_the_libraries() {
 fn costs_do_not_grow_with_the_consumers() {
     let mut stores = [2000, 20_000].map(|count| {
         let mut store = Replica::new(ClusterVersion::NEWEST, LsmConfig::default());
+        // Under a limit, each write measures its key.
+        store
+            .machine
+            .set_limit(Limit { bytes: 1 << 30, policy: Policy::named("noeviction").unwrap() });
         store.run(0, "XGROUP CREATE s g $ MKSTREAM");
         store.load(0, count, |n| format!("XGROUP CREATECONSUMER s g c{n}"));
+        while store.machine.count_expiring().unwrap() {}
+        assert!(store.machine.size().is_some());
         store
     });
     for line in [
@@ -212,4 +218,8 @@ fn costs_do_not_grow_with_the_consumers() {
         };
         assert_flat(&mut stores, &[(line, &run)]);
     }
+    let [mut store, _] = stores;
+    store.flush();
+    let groups = store.run(0, "XINFO GROUPS s");
+    assert_eq!(store.restart().run(0, "XINFO GROUPS s"), groups);
 }
