@@ -4,7 +4,8 @@ use bytes::Bytes;
 use kontiki_commands::table;
 use kontiki_testkit::redis::Reference;
 
-use crate::support::pair::{Pair, Request};
+use crate::support::comparison::Request;
+use crate::support::pair::Pair;
 use crate::support::redis::{Frame, Protocol, Server, to_frame};
 use crate::support::requests::{Random, number, text};
 

@@ -12,8 +12,9 @@ use kontiki_testkit::redis::Reference;
 use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::Reply;
 
+use crate::support::comparison::Request;
 use crate::support::group::{Group, parsed};
-use crate::support::pair::{Pair, Request};
+use crate::support::pair::Pair;
 use crate::support::redis::{Client, Frame, Protocol, Server};
 use crate::support::requests::{FAMILIES, KEYS, Random, request, text};
 

@@ -3,24 +3,13 @@
 //! A mismatch is shrunk to a few commands that reproduce it. Set `KONTIKI_ACCEPTANCE=full` to run a
 //! million commands.
 
-use std::time::{Duration, Instant};
-
 use kontiki_values::Reply;
 
 use crate::support::group::Group;
-use crate::support::pair::{Difference, Pair, Request};
+use crate::support::pair::Pair;
+use crate::support::random_steps::{Step, check_steps, step};
 use crate::support::redis::{Protocol, Server};
-use crate::support::requests::{
-    FAMILIES, Family, LATER_FAMILIES, Random, request, unmixed_request,
-};
-
-/// A single request or a transaction.
-#[derive(Clone, Debug)]
-enum Step {
-    Single(Request),
-    Transaction(Vec<Request>),
-    Select(u8),
-}
+use crate::support::requests::{FAMILIES, LATER_FAMILIES, Random, unmixed_request};
 
 #[test]
 fn random_commands_match_redis() {
@@ -87,57 +76,6 @@ fn lset_rejects_an_index_beyond_32_bits() {
     }
 }
 
-/// The databases under test.
-const DATABASES: [u8; 3] = [0, 1, 15];
-
-fn step(family: &Family, random: &mut Random) -> Step {
-    match random.below(100) {
-        0 => Step::Select(random.pick(&DATABASES)),
-        1..=5 => Step::Transaction((0..random.below(5)).map(|_| request(family, random)).collect()),
-        _ => Step::Single(request(family, random)),
-    }
-}
-
-/// Runs the steps. On a mismatch, shrinks them and panics.
-fn compare(server: &Server, protocol: Protocol, mut steps: Vec<Step>) {
-    let Some(mut difference) = run(server, protocol, &mut steps) else { return };
-    let deadline = Instant::now() + Duration::from_secs(60);
-    let mut chunk_len = steps.len().div_ceil(2);
-    while Instant::now() < deadline {
-        let mut index = 0;
-        while index < steps.len() {
-            let mut shrunk = steps.clone();
-            shrunk.drain(index..(index + chunk_len).min(steps.len()));
-            match run(server, protocol, &mut shrunk) {
-                Some(found) => (steps, difference) = (shrunk, found),
-                None => index += chunk_len,
-            }
-        }
-        if chunk_len == 1 {
-            break;
-        }
-        chunk_len = chunk_len.div_ceil(2);
-    }
-    let steps: Vec<String> = steps.iter().map(|step| format!("{step:?}\n")).collect();
-    panic!("{}{}", steps.concat(), difference.0);
-}
-
-/// Runs the steps on an empty store. Returns the first mismatch, and truncates the steps after it.
-fn run(server: &Server, protocol: Protocol, steps: &mut Vec<Step>) -> Option<Difference> {
-    let mut pair = Pair::new(server, protocol);
-    for (index, step) in steps.iter().enumerate() {
-        let result = match step {
-            Step::Single(request) => pair.compare(request),
-            Step::Transaction(requests) => pair.transaction(requests),
-            Step::Select(database) => {
-                pair.select(*database);
-                Ok(())
-            }
-        };
-        if let Err(difference) = result {
-            steps.truncate(index + 1);
-            return Some(difference);
-        }
-    }
-    pair.compare_states(&DATABASES).err()
+fn compare(server: &Server, protocol: Protocol, steps: Vec<Step>) {
+    check_steps(steps, || Pair::new(server, protocol));
 }

@@ -1,5 +1,7 @@
 //! A reference Redis server, and the conversion of our replies to its wire representation.
 
+use std::net::SocketAddr;
+
 use kontiki_commands::command::format_double;
 use kontiki_testkit::redis::{RedisServer, Reference};
 use kontiki_testkit::resp;
@@ -23,9 +25,7 @@ impl Server {
     }
 
     pub fn connect(&self, protocol: Protocol) -> Client {
-        let mut client = Client(resp::Client::connect(self.0.address()).unwrap());
-        client.call(&["HELLO", if protocol == Protocol::Resp3 { "3" } else { "2" }]);
-        client
+        Client::connect(self.0.address(), protocol)
     }
 }
 
@@ -40,6 +40,12 @@ pub enum Protocol {
 pub struct Client(resp::Client);
 
 impl Client {
+    pub fn connect(address: SocketAddr, protocol: Protocol) -> Self {
+        let mut client = Self(resp::Client::connect(address).unwrap());
+        client.call(&["HELLO", if protocol == Protocol::Resp3 { "3" } else { "2" }]);
+        client
+    }
+
     /// Sends a request and returns its reply.
     pub fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Frame {
         self.send(&[args]);
