@@ -1,6 +1,7 @@
-//! The native client against a sharded store.
+//! The native client against a sharded store. CI also runs these tests on five nodes.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -10,15 +11,23 @@ use kontiki_client::blocking::Client;
 use kontiki_client::{Compare, Error, Op, OpResult, Options, Reply, Version};
 use kontiki_net::proto::kv_client::KvClient;
 use kontiki_net::proto::{CommandRequest, OpenSessionRequest, Session};
+use kontiki_testkit::shape::Shape;
 
-use crate::support::{Cluster, temp_dir, until};
+use crate::support::{Cluster, kontiki, temp_dir, until};
 
 /// Keys that belong to three different groups.
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
 fn client(cluster: &Cluster) -> Client {
-    let addresses = cluster.nodes.iter().map(|node| node.grpc.clone());
-    Client::connect(addresses, Options::default()).expect("a client")
+    client_for(cluster, KEYS[0])
+}
+
+/// Connects a client. If a node lacks the group of `key`, the client uses it until it fails.
+fn client_for(cluster: &Cluster, key: &str) -> Client {
+    let mut addresses: Vec<_> = cluster.nodes.iter().map(|node| node.grpc.clone()).collect();
+    addresses.rotate_left(cluster.gateways().for_key(key));
+    let options = Options { discover: cluster.nodes.len() <= 3, ..Options::default() };
+    Client::connect(addresses, options).expect("a client")
 }
 
 #[test]
@@ -29,6 +38,7 @@ fn transaction_applies_exactly_once_across_crash() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     let completed = AtomicUsize::new(0);
+    let reader = client(&cluster);
     thread::scope(|scope| {
         for name in 0..CLIENTS {
             let (client, completed) = (client(&cluster), &completed);
@@ -50,8 +60,7 @@ fn transaction_applies_exactly_once_across_crash() {
         }
         cluster.kill(cluster.leader(1, 1));
     });
-    let client = client(&cluster);
-    let value = |key| client.get(key).expect("a reply").expect("a value").value;
+    let value = |key| reader.get(key).expect("a reply").expect("a value").value;
     let [first, second, third] = KEYS.map(value);
     assert!(first == second && second == third, "not in one order");
     let text = String::from_utf8(first.to_vec()).expect("text");
@@ -259,8 +268,11 @@ fn keyspace_commands_cover_all_groups() {
 #[test]
 fn reply_beyond_the_limit_is_refused() {
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_OUTPUT_BYTES_MAX", "8MiB")]);
-    let client = client(&cluster);
+    let mut program = Command::new(kontiki());
+    program.env("KONTIKI_OUTPUT_BYTES_MAX", "8MiB");
+    let shape = Shape::new(1, 1).or_selected();
+    let cluster = Cluster::with_shape(program, shape, &dir.join("data"), &dir);
+    let client = client_for(&cluster, "list");
     let run = |args: &[&str]| client.command(args).expect("a reply");
     let element = "x".repeat(3_000_000);
     for _ in 0..3 {
@@ -331,13 +343,13 @@ fn values_in_views(cluster: &Cluster) -> (BTreeSet<Vec<u8>>, bool) {
 fn retried_random_command_returns_same_reply() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::any(3, &dir, 1);
-    let client = client(&cluster);
+    let client = client_for(&cluster, "set");
     let members: Vec<String> = (0..1000).map(|number| number.to_string()).collect();
     let words = ["SADD", "set"].into_iter().chain(members.iter().map(String::as_str));
     client.command(words).expect("a reply");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let replies = runtime.expect("a runtime").block_on(async {
-        let address = &cluster.nodes[0].grpc;
+        let address = &cluster.nodes[cluster.gateways().for_key("set")].grpc;
         let channel = kontiki_net::connect(address, None, None, Duration::from_secs(10)).await;
         let mut kv = KvClient::new(channel.expect("a channel"));
         let opened = kv.open_session(OpenSessionRequest {}).await.expect("a reply").into_inner();

@@ -30,7 +30,7 @@ fn transcript(address: &str, other: &str) -> Vec<Vec<String>> {
 fn failed_exec_runs_no_local_command() {
     let Some(redis) = Redis::start() else { return };
     let expected = transcript(&redis.address, &redis.address);
-    for (nodes, groups) in [(1, 1), (3, 3)] {
+    for (nodes, groups) in [(1, 1), (3, 3), (5, 5)] {
         let (_root, dir) = temp_dir();
         let cluster = Cluster::with_nodes(nodes, &dir.join("data"), &dir, groups);
         let actual = transcript(&cluster.nodes[0].resp, &cluster.nodes[nodes - 1].resp);

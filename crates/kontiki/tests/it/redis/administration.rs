@@ -4,6 +4,7 @@
 //! Without redis-server, the tests are reported as skipped, unless `CI` is `true`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use tempfile::TempDir;
 
@@ -19,10 +20,15 @@ struct Pair {
 }
 
 impl Pair {
+    /// Starts a single node, whose statistics cover all commands.
     fn start() -> Option<Self> {
+        Self::start_with(|dir| Cluster::with_nodes(1, &dir.join("data"), dir, 1))
+    }
+
+    fn start_with(launch: fn(&Path) -> Cluster) -> Option<Self> {
         let redis = Redis::start()?;
         let (root, dir) = temp_dir();
-        let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
+        let cluster = launch(&dir);
         Some(Self {
             redis: WireClient::new(&redis.address),
             ours: WireClient::new(&cluster.nodes[0].resp),
@@ -209,7 +215,7 @@ discard";
 
 #[test]
 fn admin_commands_match_redis() {
-    let Some(mut pair) = Pair::start() else { return };
+    let Some(mut pair) = Pair::start_with(|dir| Cluster::any(1, dir, 1)) else { return };
     IDENTICAL_COMMANDS.lines().for_each(|line| pair.compare(line));
     // BGSAVE is allowed in a transaction.
     for line in ["multi", "bgsave", "lastsave"] {
@@ -347,7 +353,7 @@ fn client_fields(line: &str) -> Vec<(String, String)> {
 
 #[test]
 fn client_list_and_slowlog_match_redis() {
-    let Some(mut pair) = Pair::start() else { return };
+    let Some(mut pair) = Pair::start_with(|dir| Cluster::any(1, dir, 1)) else { return };
     let same =
         ["name", "flags", "db", "multi", "argv-mem", "cmd", "user", "redir", "resp", "events"];
     for before in ["ping", "client setname n", "client no-evict on", "readonly"] {

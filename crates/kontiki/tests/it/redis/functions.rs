@@ -132,7 +132,7 @@ fn pipeline_replies(address: &str, protocol: &str, sequence: &[&[&str]]) -> Stri
 fn function_replies_match_redis() {
     let Some(redis) = Redis::start() else { return };
     let (_root, dir) = temp_dir();
-    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
+    let cluster = Cluster::any(1, &dir, 1);
     for sequence in SEQUENCES {
         for protocol in ["2", "3"] {
             let theirs = pipeline_replies(&redis.address, protocol, sequence);

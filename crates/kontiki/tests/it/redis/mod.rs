@@ -10,6 +10,7 @@ mod cluster_clients;
 mod cluster_view;
 mod connection_order;
 mod cross_group;
+mod differential;
 mod disconnects;
 mod functions;
 mod http_requests;

@@ -19,7 +19,7 @@ use std::time::Duration;
 use kontiki_testkit::wait;
 
 pub(crate) use client::{Client, WireClient};
-pub(crate) use cluster::{Cluster, await_balanced_leaders};
+pub(crate) use cluster::{Cluster, Gateways, await_balanced_leaders};
 pub(crate) use harness::{figure, golden, kontiki, run};
 pub(crate) use kontiki_testkit::form::{is_full, scaled};
 pub(crate) use nodes::{Nodes, await_probe};

@@ -1,6 +1,7 @@
 //! A local cluster of the binary under test.
 
 mod faults;
+mod gateways;
 mod status;
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use kontiki_testkit::resp;
 use kontiki_testkit::shape::Shape;
 
 use super::{Client, kontiki};
+pub(crate) use gateways::Gateways;
 
 /// Waits until each node leads a group, if there are enough groups, and all nodes know the leaders.
 pub(crate) fn await_balanced_leaders(nodes: &[Node], shape: Shape) {
