@@ -137,6 +137,7 @@ impl Entry {
 
     /// Registers `C` as a second command type of this entry.
     pub(crate) const fn also<C: Declared>(self) -> Self {
+        assert!(self.other_encoding.is_none(), "an entry has room for one other encoding");
         Self { other_encoding: Some(C::ENCODING), ..self }
     }
 

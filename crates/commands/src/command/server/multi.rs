@@ -17,6 +17,7 @@ const DISCARD: Entry = Entry::new("discard", 1, Group::Transactions, "2.0.0")
 const EXEC: Entry = Entry::new("exec", 1, Group::Transactions, "1.2.0")
     .flags(&[Flag::Noscript, Flag::Loading, Flag::Stale, Flag::SkipSlowlog])
     .categories(&[Category::Transaction])
+    .also::<AssignVersion>()
     .doc("as the commands queued", "Executes the queued commands atomically.");
 
 const MULTI: Entry = Entry::new("multi", 1, Group::Transactions, "1.2.0")
@@ -35,5 +36,4 @@ const WATCH: Entry = Entry::new("watch", -2, Group::Transactions, "2.2.0")
     .keys(&[KeySpec::new("RO", 1, -1, 1)])
     .syntax("key...")
     .also::<WatchAbsent>()
-    .also::<AssignVersion>()
     .doc("O(N) in the number of keys", "Watches keys, so that EXEC aborts if any of them changes.");
