@@ -181,9 +181,9 @@ enum Operation {
     GetRange,
     /// A read that runs on another thread.
     HGetAll,
-    /// A write with a large reply.
-    GetEx,
     Set,
+    /// A write with a large argument and a large reply.
+    GetSet,
 }
 
 /// Clients that each repeat a request with a large argument or reply.
@@ -207,8 +207,8 @@ impl Load {
                 .map(|nth| encode(&["GETRANGE", &key, &nth.to_string(), "-1"]))
                 .collect(),
             Operation::HGetAll => vec![encode(&["HGETALL", &key])],
-            Operation::GetEx => vec![encode(&["GETEX", &key, "EX", "10000"])],
             Operation::Set => vec![encode(&["SET", &key, &value])],
+            Operation::GetSet => vec![encode(&["GETSET", &key, &value])],
         };
         match command {
             Operation::HGetAll => {
@@ -284,16 +284,15 @@ fn check_large_reads(clients: usize) {
 
 /// Runs each command at each size with `total_bytes` in flight, and then all of them at once.
 fn check_generated_loads(shape: Shape, total_bytes: usize) {
-    use Operation::{Get, GetEx, GetRange, HGetAll, Set};
+    use Operation::{Get, GetRange, GetSet, HGetAll, Set};
     let store = Store::start(shape);
     let mut loads = Vec::new();
     for bytes in [700_000, 7 * MIB] {
-        for command in [Get, GetRange, HGetAll, GetEx, Set] {
+        for command in [Get, GetRange, HGetAll, Set, GetSet] {
             let load = [Load::prepare(&store, command, bytes, total_bytes / bytes)];
             let overtaking = store.run(&load);
             let [Load { name, clients, .. }] = &load;
             figure(&format!("{name}_overtaking_of_{clients}"), overtaking);
-            figure(&format!("{name}_peaks_mib"), format!("{:?}", store.peaks()));
             // In a shared queue, each of a round's three requests would wait for all clients.
             assert!(overtaking < *clients, "{name}: the bystander waited for {overtaking} replies");
             loads.extend(load);
@@ -302,7 +301,9 @@ fn check_generated_loads(shape: Shape, total_bytes: usize) {
     let share = loads.len() / 2;
     loads.iter_mut().for_each(|load| load.clients /= share);
     store.run(&loads);
-    figure("peaks_mib", format!("{:?}", store.peaks()));
+    let peak = store.peaks().into_iter().max().unwrap_or(0);
+    figure("peak_mib", peak);
+    assert!(peak < 1024, "a node took {peak} MiB, more than twice its `memory`");
 }
 
 /// Three nodes need single replicas for one group to die alone.
@@ -324,6 +325,25 @@ fn writes_to_a_dead_group_delay_no_other_group() {
 #[ignore = "slow"]
 fn large_reads_without_a_replica_all_succeed() {
     check_large_reads(300);
+}
+
+/// Most replies are deferred, and then come from their completion records.
+#[test]
+#[ignore = "slow"]
+fn large_pops_without_a_replica_get_each_element_once() {
+    let store = Store::start(Shape::WIDE);
+    let (key, mut producer) = (store.key(LOADED, "queue"), store.client());
+    let elements: Vec<_> = (0..100).map(|nth| format!("{nth:04}").repeat(50_000)).collect();
+    for element in &elements {
+        producer.text(&["RPUSH", &key, element]);
+    }
+    producer.text(&["RPUSH", &key, "last"]);
+    let mut consumers: Vec<_> = elements.iter().map(|_| store.client()).collect();
+    consumers.iter_mut().for_each(|it| it.send(&encode(&["LPOP", &key])).expect("sent"));
+    let mut popped: Vec<_> = consumers.iter_mut().map(Client::receive).collect();
+    popped.sort_unstable();
+    assert!(popped == elements);
+    assert_eq!(producer.text(&["LRANGE", &key, "0", "-1"]), "last");
 }
 
 #[test]
