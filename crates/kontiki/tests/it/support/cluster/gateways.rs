@@ -34,7 +34,10 @@ impl Cluster {
             let mut client = self.connect(0).ok()?;
             client.send(&["CLUSTER", "SLOTS"]).ok()?;
             let map = client.read_frame().ok()?;
-            let mut ranges: Vec<_> = map.elements().iter().map(gateway).collect::<Option<_>>()?;
+            // A range that is cut down to its first slot omits replicas, and the rest of it follows.
+            let is_whole = |range: &&Frame| range.elements().first() != range.elements().get(1);
+            let mut ranges: Vec<_> =
+                map.elements().iter().filter(is_whole).map(gateway).collect::<Option<_>>()?;
             ranges.sort_unstable();
             (ranges.last()?.0 == Slot::LAST.get()).then_some(Gateways(ranges))
         })
