@@ -52,9 +52,9 @@ pub fn native_command(seed: u64, args: &[Bytes], host: &dyn Host) -> Result<Nati
         Parsed::Write(_) if may_span => Ok(NativeCommand::KeyspaceWrite(
             ExecScripts { watched: Vec::new(), commands: vec![command] }.into(),
         )),
-        Parsed::Write(_) => Err(error(
-            "CROSSSLOT the command spans all groups, which `cross-slot = \"refuse\"` forbids",
-        )),
+        Parsed::Write(_) => {
+            Err(error("CROSSSLOT the command spans all groups, and cross-slot is set to refuse"))
+        }
     }
 }
 
