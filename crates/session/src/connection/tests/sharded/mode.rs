@@ -10,11 +10,15 @@ fn with_cluster_ports() -> FakeHost {
     FakeHost { routing_table: Arc::new(routing_table), ..FakeHost::default() }
 }
 
-/// Returns how many groups a `DBSIZE` asks, and the mode that `HELLO` reports.
+/// Returns how many groups a `DBSIZE` counts, and the mode that `HELLO` reports.
 fn scope(mut client: Client) -> (usize, &'static str) {
     let is_cluster = client.reply("HELLO").contains("cluster");
     client.send("DBSIZE");
-    (client.take_requests().len(), if is_cluster { "cluster" } else { "standalone" })
+    let groups = match &client.take_requests()[..] {
+        [(_, operation::GATEWAY, _)] => THIRDS.len(),
+        parts => parts.len(),
+    };
+    (groups, if is_cluster { "cluster" } else { "standalone" })
 }
 
 #[test]
