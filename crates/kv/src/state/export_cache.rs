@@ -29,8 +29,8 @@ pub(crate) fn row_checksum(key: &[u8], row: &[u8]) -> u128 {
     hash128_parts(ROW, &[&(key.len() as u64).to_be_bytes(), key, row])
 }
 
-/// The maximum number of cached changes per slot. Beyond it, the slot's cache is dropped and
-/// rebuilt.
+/// The maximum number of cached changes per slot, and of pending keys. Only a replica that has stopped
+/// exporting has that many pending keys, and it drops the slot's cache.
 const CHANGES_MAX: usize = 1 << 16;
 
 /// The progress of the scan over a slot.
@@ -100,9 +100,15 @@ impl ExportCache {
         row: impl FnOnce(&[u8]) -> Option<Bytes>,
     ) {
         let Some(cached) = self.0.get_mut(&slot) else { return };
-        if cached.changes.len() >= CHANGES_MAX {
+        if cached.pending.len() >= CHANGES_MAX {
             self.0.remove(&slot);
             return;
+        }
+        // The checksum stays, or the scan of a large, busy slot would start over forever.
+        if cached.changes.len() >= CHANGES_MAX
+            && let Some((last, _)) = cached.changes.drain(..CHANGES_MAX / 2).next_back()
+        {
+            cached.since = last;
         }
         let key = Bytes::copy_from_slice(key);
         if cached.changes.last() != Some(&(index, Some(key.clone()))) {
@@ -143,5 +149,23 @@ impl ExportCache {
         let cached = self.0.get(&slot).filter(|cached| cached.since <= after)?;
         let first = cached.changes.partition_point(|(index, _)| *index <= after);
         Some(cached.changes.iter().skip(first))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_slot_forgets_old_changes_but_not_its_checksum() {
+        let (slot, last) = (Slot::of(b"k"), 3 * CHANGES_MAX as u64);
+        let scanned = CachedSlot { progress: ScanProgress::Complete, ..CachedSlot::new(Index(0)) };
+        let mut cache = ExportCache([(slot, scanned)].into());
+        (1..=last).for_each(|index| cache.record_change(slot, 0, b"k", Index(index), |_| None));
+        let cached = &cache.0[&slot];
+        assert!(cached.progress == ScanProgress::Complete && cached.changes.len() <= CHANGES_MAX);
+        let count = |after| cache.changes(slot, after).map(|changes| changes.count() as u64);
+        assert_eq!(count(Index(cached.since.0 - 1)), None);
+        assert_eq!(count(cached.since), Some(last - cached.since.0));
     }
 }
