@@ -64,7 +64,8 @@ pub(super) struct Task {
     /// When the background I/O pause was requested.
     io_paused_at: Option<Instant>,
     catch_up: Convergence,
-    /// The source's applied index at the last inspection.
+    /// When the last inspection started, and the source's applied index in it.
+    inspected_at: Instant,
     applied: Index,
     /// When the target last accepted a chunk, or the migration reached another stage.
     progressed_at: Instant,
@@ -104,6 +105,7 @@ impl Task {
             requested_freeze: false,
             io_paused_at: None,
             catch_up: Convergence::default(),
+            inspected_at: now,
             applied: Index(0),
             progressed_at: now,
             throttle_at: Instant(0),
@@ -265,7 +267,7 @@ impl Migrator {
         }
         task.catch_up.end_pass(&limits, now);
         task.is_draining = false;
-        task.is_inspecting = true;
+        (task.is_inspecting, task.inspected_at) = (true, now);
         let is_late = task.is_late(&limits, now);
         let side = if id.is_source {
             let target = task.target.clone();
@@ -399,10 +401,11 @@ impl Migrator {
                 task.is_draining = true;
                 return;
             }
+            // The inspection itself does not count, since that of a large row can outlast any pause.
             GroupOp::Freeze
-                if task
-                    .io_paused_at
-                    .is_none_or(|at| now.since(at) > IO_PAUSE_FACTOR * self.limits.silence) =>
+                if task.io_paused_at.is_none_or(|at| {
+                    task.inspected_at.since(at) > IO_PAUSE_FACTOR * self.limits.silence
+                }) =>
             {
                 task.io_paused_at = Some(now);
                 task.not_before = now + self.limits.silence;

@@ -31,6 +31,8 @@ struct World {
     in_order: bool,
     /// Number of inspections of the source between the freeze and the commit.
     frozen_inspections: usize,
+    /// The time that each inspection takes.
+    inspection_millis: u64,
     terms: BTreeMap<GroupId, u64>,
     now: u64,
     random: u64,
@@ -79,6 +81,7 @@ impl World {
             stalled: Vec::new(),
             in_order: false,
             frozen_inspections: 0,
+            inspection_millis: 0,
             terms: [CONTROLLER, SOURCE, TARGET].map(|group| (group, 0)).into(),
             now: 1_000_000,
             random: seed,
@@ -215,6 +218,8 @@ impl World {
                 inspection.set_clock(LogTime(self.now));
                 let machine = self.machines.get_mut(&group).expect("a group");
                 let step = inspection.run(machine).expect("valid state");
+                self.now += self.inspection_millis;
+                self.migrators[index].set_time(Instant(self.now * 1000), LogTime(self.now));
                 self.migrators[index].inspected(ticket, step);
             }
             MigratorOutput::Request { ticket, to, body } => {
@@ -428,7 +433,7 @@ fn plan_slot_of(world: &mut World, key: &str) {
 fn busy_large_values_are_copied_a_few_times() {
     const BYTES: usize = 1200 << 10;
     for keys in [&["bar"][..], &["{bar}1", "{bar}2", "{bar}3"]] {
-        let mut world = World { in_order: true, ..World::new(1, 0) };
+        let mut world = World { in_order: true, inspection_millis: 200, ..World::new(1, 0) };
         keys.iter().for_each(|key| drop(world.set(SOURCE, key, &"x".repeat(BYTES))));
         plan_slot_of(&mut world, "bar");
         let (mut turns, mut appended) = (0, 0);
