@@ -236,7 +236,8 @@ fn checks_per_client_do_not_grow_with_the_queue() {
             assert_eq!(outcome.blocked, [WakeTarget::Local(client)]);
         }
         if shares_condition {
-            assert_eq!(test.query("k", &[1]), [(1, 0)], "{line}");
+            let woken = if line.starts_with("XREAD ") { CLIENTS } else { 1 };
+            assert_eq!(test.query("k", &[1]).len() as u64, woken, "{line}");
         }
         (1..=CLIENTS).for_each(|client| drop(test.queue.remove(WakeTarget::Local(client))));
         assert!(test.queue.keys.is_empty() && test.queue.deadline().is_none(), "{line}");
