@@ -17,12 +17,8 @@ const DETECTION_TIME: Duration = Duration::from_secs(5);
 /// periodically.
 const COPY_WINDOW: Duration = Duration::from_secs(2);
 
-/// The least that recent copies must have written to be the cause of a full disk: one log segment.
-/// Groups without data may be copied to any disk.
-const COPIED_BYTES_MIN: u64 = 128 << 10;
-
-/// The space that a disk is given if the workload has filled it.
-const WORKLOAD_BYTES: u64 = 500 << 10;
+/// The size of a log segment. A disk with less free space is full.
+const SEGMENT_BYTES: u64 = 128 << 10;
 
 /// The bytes that copies have recently written to one disk.
 struct RecentCopies {
@@ -78,18 +74,22 @@ impl Harmlessness {
         for (&node, copies) in &mut self.tight {
             let copied = copies.update(cluster.copied_bytes(node), cluster.now());
             // A power loss restores the files whose deletion was not synced, which no copy has written.
-            if !cluster.is_running(node) || !cluster.is_disk_full(node) {
+            if !cluster.is_running(node) {
                 continue;
             }
-            if copied >= COPIED_BYTES_MIN {
-                let (used, capacity) = cluster.disk(node).usage();
+            let (used, capacity) = cluster.disk(node).usage();
+            // Groups without data may be copied to any disk.
+            let is_copying = copied >= SEGMENT_BYTES;
+            if is_copying && cluster.is_disk_full(node) {
                 let message = format!(
                     "node {node} uses {used} of {capacity} bytes, of which copies have just written {copied}"
                 );
                 return Err(Violation::new("No copy fills a disk", message));
             }
-            // A long log outgrows any tight disk, whose purpose is to be too small only for copies.
-            cluster.set_free_space(node, WORKLOAD_BYTES);
+            // A long log outgrows any tight disk, which is meant to be too small only for copies.
+            if !is_copying && used + 2 * SEGMENT_BYTES > capacity {
+                cluster.set_free_space(node, 3 * SEGMENT_BYTES);
+            }
         }
         Ok(())
     }

@@ -84,18 +84,20 @@ fn fleet_with_long_log() -> Result<SimulatedFleet, Violation> {
     Ok(fleet)
 }
 
-fn tighten(fleet: &mut SimulatedFleet, node: NodeId) {
-    fleet.cluster.set_free_space(node, 400 << 10);
+fn tighten(fleet: &mut SimulatedFleet, node: NodeId, free_bytes: u64) {
+    // The transactions expect no full disk.
+    fleet.is_suspended = true;
+    fleet.cluster.set_free_space(node, free_bytes);
     fleet.harmlessness.iter_mut().for_each(|it| it.set_tight(&[node], &fleet.cluster));
 }
 
 #[test]
 fn disk_that_the_workload_fills_is_not_blamed_on_a_copy() -> Checked {
     let (mut fleet, node) = (fleet_with_long_log()?, NodeId(3));
-    tighten(&mut fleet, node);
+    tighten(&mut fleet, node, 400 << 10);
     let capacity = fleet.cluster.disk(node).usage().1;
     fleet.write_bulk()?;
-    assert!(fleet.cluster.disk(node).usage().1 > capacity, "the disk was never full");
+    assert!(fleet.cluster.disk(node).usage().1 > capacity, "the disk never ran short");
     Ok(())
 }
 
@@ -110,7 +112,8 @@ fn disk_that_a_copy_fills_is_a_violation() -> Checked {
         assert!(fleet.cluster.now() < end, "the copy does not start");
         fleet.run(Duration::from_micros(100))?;
     }
-    tighten(&mut fleet, node);
+    // Enough for the log, but not for the state too.
+    tighten(&mut fleet, node, 1400 << 10);
     let violation = fleet.run(Duration::from_secs(2)).expect_err("the copy does not fit");
     assert_eq!(violation.property, "No copy fills a disk", "{violation}");
     Ok(())
