@@ -3,6 +3,7 @@
 pub(crate) mod acl_log;
 pub(crate) mod backpressure;
 pub(crate) mod buffer_trim;
+pub(crate) mod copy_pacer;
 pub(crate) mod deferred_replies;
 pub(crate) mod gauges;
 pub(crate) mod ids;

@@ -11,6 +11,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::clients::acl_log::AclLog;
 use crate::clients::backpressure::FlowControl;
+use crate::clients::copy_pacer::CopyPacer;
 use crate::clients::monitors::Monitors;
 use crate::clients::output_limits::OutputLimits;
 use crate::clients::pause::Pauses;
@@ -109,6 +110,7 @@ pub(crate) struct ConnectionBudgets {
     pub(crate) rdb_downloads: Semaphore,
     /// Flow control for in-flight writes.
     pub(crate) flow: FlowControl,
+    pub(crate) copies: CopyPacer,
     /// The memory budget for all connections' queued transactions and watched keys.
     pub(crate) transactions: QueueBudget,
     /// The memory budget for all connections' subscriptions and tracking prefixes.
@@ -120,6 +122,7 @@ impl ConnectionBudgets {
         Self {
             rdb_downloads: Semaphore::new(1),
             flow: FlowControl::new(settings.writes_bytes_max),
+            copies: CopyPacer::new(),
             transactions: QueueBudget::new(transaction_bytes(settings, budgets)),
             subscriptions: QueueBudget::new(subscription_bytes(settings, budgets)),
         }

@@ -31,8 +31,9 @@ use tracing::debug;
 
 use crate::clients::backpressure::WriteTracker;
 use crate::clients::buffer_trim::{BufferPeak, TrimTimer};
+use crate::clients::copy_pacer::PACED_BYTES;
 use crate::clients::deferred_replies::DeferredReplies;
-use crate::clients::memory_pool::Need;
+use crate::clients::memory_pool::{Need, Purpose};
 use crate::clients::outbox::{Delivery, Outbox};
 use crate::input::Input;
 use crate::metrics::stages::Sampler;
@@ -204,14 +205,29 @@ impl Session {
             // Each arm only records its event. The top of the loop does the follow-up work.
             match event {
                 SessionEvent::Socket(Ok(Ready::Read(0))) => self.end_input(),
-                SessionEvent::Socket(Ok(Ready::Read(bytes))) => self.record_input(bytes),
-                SessionEvent::Socket(Ok(Ready::Writable)) | SessionEvent::Progress => {}
+                SessionEvent::Socket(Ok(Ready::Read(bytes))) => {
+                    self.record_input(bytes);
+                    if bytes >= PACED_BYTES {
+                        self.node.connections.copies.pace(bytes).await;
+                    }
+                }
+                SessionEvent::Socket(Ok(Ready::Writable)) => {
+                    let bytes = self.unread();
+                    if bytes >= PACED_BYTES {
+                        self.node.connections.copies.pace(bytes).await;
+                    }
+                }
+                SessionEvent::Progress => {}
                 SessionEvent::Socket(Err(error)) => {
                     debug!(id = self.connection.id(), %error, "connection failed");
                     self.output.discard();
                     self.end_input();
                 }
                 SessionEvent::Outbox => {
+                    let bytes = self.outbox.account.charged(Purpose::Answers);
+                    if bytes >= PACED_BYTES {
+                        self.node.connections.copies.pace(bytes).await;
+                    }
                     let is_open;
                     if self.has_large_answers() {
                         (self, is_open) = self.offload(Self::drain_outbox).await?;
