@@ -71,7 +71,8 @@ fn keyspace_reads_find_a_key_that_keeps_moving() {
 #[ignore = "slow"]
 fn dbsize_expires_all_groups_at_one_time() {
     const KEYS: usize = 7;
-    let script = "for i = 1, ARGV[2] do redis.call('SET', ARGV[1] .. ':' .. i, 'v', 'PX', 40) end";
+    let script = "for i = 1, ARGV[2] do redis.call('SET', ARGV[1] .. ':' .. i, 'v', 'PX', 40) end
+        return 1";
     let write = |client: &mut Client, number| {
         client.text(&["EVAL", script, "0", &name(number), &KEYS.to_string()]);
     };
