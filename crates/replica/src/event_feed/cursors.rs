@@ -44,6 +44,8 @@ struct Cursor {
     position: Index,
     /// The last entry that is known to have events, or may have.
     head: Index,
+    /// The same as of the answers to the last report, which a replica that keeps up has applied by now.
+    due: Index,
     is_streamed: bool,
     /// Whether events were requested since the last report. All replicas answer it, and one suffices.
     has_requested: bool,
@@ -55,8 +57,9 @@ struct Cursor {
 
 impl Cursor {
     fn new(phase: Phase) -> Self {
-        let (position, head, gap, departure) = (BEGINS_AFTER.index, Index(0), None, None);
-        Self { phase, position, head, is_streamed: false, has_requested: false, gap, departure }
+        let (head, due, is_streamed, has_requested, gap, departure) = Default::default();
+        let position = BEGINS_AFTER.index;
+        Self { phase, position, head, due, is_streamed, has_requested, gap, departure }
     }
 
     fn has_started(&self) -> bool {
@@ -149,7 +152,7 @@ impl Cursors {
                 return true;
             }
             cursor.departure.get_or_insert((self.clock + DEPARTURE_TIMEOUT, false));
-            cursor.phase != Phase::Starting
+            cursor.phase != Phase::Starting && !are_empty
         });
     }
 
@@ -171,9 +174,8 @@ impl Cursors {
                 effects.extend((!is_complete).then_some(Effect::MessagesLost));
                 return false;
             }
-            // The head is mostly from the answers to the last report, so the replica has had time.
-            let keeps_up = applied(group).is_some_and(|it| it.min(cursor.position) >= cursor.head);
-            cursor.is_streamed = !keeps_up || cursor.departure.is_some();
+            let keeps_up = applied(group).is_some_and(|it| it.min(cursor.position) >= cursor.due);
+            cursor.is_streamed = !keeps_up || cursor.gap.is_some() || cursor.departure.is_some();
             cursor.has_requested = false;
             let position = cursor.has_started().then_some(cursor.position);
             reports.push(CursorReport { group, position, is_streamed: cursor.is_streamed });
@@ -191,7 +193,11 @@ impl Cursors {
     ) -> Option<Acknowledgement> {
         let EventBatch { group, after, upto, events, horizon, head, commit } = batch;
         let cursor = self.cursors.get_mut(&group)?;
+        let has_events = !events.is_empty();
         cursor.head = cursor.head.max(head);
+        if !has_events {
+            cursor.due = cursor.due.max(head);
+        }
         cursor.departure.iter_mut().for_each(|(_, has_answer)| *has_answer = true);
         let (was_started, before) = (cursor.has_started(), cursor.position);
         let start = match (cursor.phase, commit) {
@@ -216,7 +222,6 @@ impl Cursors {
         } else if upto.max(head) > cursor.position {
             cursor.gap = None;
         }
-        let has_events = !events.is_empty();
         if is_covered && after <= cursor.position {
             for (index, message) in events {
                 if index > start.max(before) {
