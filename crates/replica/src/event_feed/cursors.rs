@@ -145,7 +145,10 @@ impl Cursors {
         };
         self.knows_all_groups = is_complete;
         for &group in groups {
-            self.cursors.entry(group).or_insert_with(|| Cursor::new(phase));
+            let cursor = self.cursors.entry(group).or_insert_with(|| Cursor::new(phase));
+            if are_empty {
+                cursor.phase = phase;
+            }
         }
         self.cursors.retain(|group, cursor| {
             if groups.binary_search(group).is_ok() {
