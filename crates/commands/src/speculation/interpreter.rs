@@ -58,8 +58,11 @@ Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into())
             })
         } else if let Some(call) = write.data::<Fcall>() {
             let library = match &call.library {
-                Some(encoded) => self.resolve_library(encoded),
-                None => Catalog::load(self).library_of(&call.function).map(Arc::new),
+                // The gateway has read its copy before the transaction changed the libraries.
+                Some(encoded) if !self.changes.has_changed(&functions::SystemKey::key()) => {
+                    self.resolve_library(encoded)
+                }
+                _ => Catalog::load(self).library_of(&call.function).map(Arc::new),
             };
             Some(match library {
                 Some(library) => interpreter.call(call, &library, self),
