@@ -74,7 +74,7 @@ pub use dispatch::execute::not_sharded_error;
 pub use dispatch::log_format::CommandList;
 pub use dispatch::queue_use::QueueUse;
 pub use framework::blocking::Blocking;
-pub use framework::error::{unknown, wrong_arity, wrong_subcommand};
+pub use framework::error::{unknown, unknown_subcommand, wrong_arity, wrong_subcommand};
 pub use framework::system_keys::{SETTINGS_KEY, SYSTEM_KEYS};
 pub use framework::traits::{
     Command, Cost, FEW, Gather, LARGE, ReadCommand, Shared, Spread, WriteCommand,

@@ -7,7 +7,6 @@ use kontiki_commands::command::{Parsed, Spread, no_writes, parse_in};
 use kontiki_commands::table::{self, Entry};
 use kontiki_values::{EncodingLimits, Reply};
 
-use super::reply::errors::error;
 use crate::host::{ARGUMENT_BYTES_MAX, Host};
 
 /// Parses a data command, and validates the lengths of its keys.
@@ -94,11 +93,6 @@ pub(crate) fn to_text(bytes: &[u8]) -> String {
 
 pub(crate) fn to_lowercase(bytes: &[u8]) -> String {
     to_text(bytes).to_ascii_lowercase()
-}
-
-pub(crate) fn unknown_subcommand(sub: &[u8], command: &str) -> Reply {
-    let sub = String::from_utf8_lossy(&sub[..sub.len().min(128)]).into_owned();
-    error(&format!("ERR unknown subcommand '{sub}'. Try {command} HELP."))
 }
 
 /// Returns a command's arguments with passwords and user names redacted.

@@ -152,7 +152,7 @@ pub(crate) fn unsupported_option(option: &[u8]) -> Reply {
 }
 
 /// Returns the error for a subcommand that is not in the table.
-pub(crate) fn unknown_subcommand(command: &str, name: &[u8]) -> Reply {
+pub fn unknown_subcommand(command: &str, name: &[u8]) -> Reply {
     let container = command.to_ascii_uppercase();
     let name = truncate(name, ECHO_BYTES_MAX);
     concat(&[b"ERR unknown subcommand '", name, b"'. Try ", container.as_bytes(), b" HELP."])

@@ -5,14 +5,16 @@ mod plain;
 mod route;
 
 use bytes::Bytes;
-use kontiki_commands::command::{self, Blocking, Parsed, scripts, unknown, wrong_arity};
+use kontiki_commands::command::{
+    self, Blocking, Parsed, scripts, unknown, unknown_subcommand, wrong_arity,
+};
 use kontiki_commands::table::{self, Entry, Flag};
 use kontiki_resp::is_http_request;
 use kontiki_routing::Request;
 use kontiki_values::Reply;
 
 use crate::connection::Connection;
-use crate::connection::args::{parse_resolved, unknown_subcommand};
+use crate::connection::args::parse_resolved;
 use crate::connection::cluster::slot_map;
 use crate::connection::data_command::DataCommand;
 use crate::connection::operation::OPERATION_TICKETS;
@@ -176,7 +178,7 @@ impl Connection {
         // The lookup resolved to the container command, so the subcommand is unknown.
         if args.len() > 1 && !entry.subcommands.is_empty() && !is_reconfiguration(name, &args[1]) {
             self.accounting.mark_unknown();
-            return self.reject(unknown_subcommand(&args[1], &name.to_ascii_uppercase()));
+            return self.reject(unknown_subcommand(name, &args[1]));
         }
         if !entry.accepts(args.len()) {
             if name == "exec" {

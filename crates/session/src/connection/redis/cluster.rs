@@ -1,12 +1,12 @@
 //! The Redis Cluster commands: `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`.
 
 use bytes::Bytes;
-use kontiki_commands::command::wrong_arity;
+use kontiki_commands::command::{unknown_subcommand, wrong_arity};
 use kontiki_types::Slot;
 use kontiki_values::Reply;
 
 use crate::connection::Connection;
-use crate::connection::args::{parse_integer, to_lowercase, unknown_subcommand};
+use crate::connection::args::{parse_integer, to_lowercase};
 use crate::connection::cluster::slot_map::{self, SlotMapKind};
 use crate::connection::operation::scatter_gather::ScatterGather;
 use crate::connection::plan::Plan;
@@ -63,7 +63,7 @@ impl Connection {
                     "ERR CLUSTER {} is not supported: use `{equivalent}`",
                     sub.to_ascii_uppercase()
                 )),
-                None => unknown_subcommand(&args[1], "CLUSTER"),
+                None => unknown_subcommand("cluster", &args[1]),
             },
         };
         DispatchStep::Reply(reply)
