@@ -81,6 +81,8 @@ fn forwarded_duplicate_does_not_take_the_reply_of_a_local_write() {
 fn slow_reads_are_prefetched() {
     let mut world = World::new(3, &[(1, &[1, 2, 3])]);
     world.wait_for_leaders(&[1]);
+    // A follower forwards its reads until it has caught up.
+    world.run(1000);
     for node in 1..=3 {
         let ticket = world.request(node, slot_target("k"), get("k"));
         assert_eq!(reply(world.answer(node, ticket)), Reply::Nil);
