@@ -353,7 +353,7 @@ fn client_fields(line: &str) -> Vec<(String, String)> {
 
 #[test]
 fn client_list_and_slowlog_match_redis() {
-    let Some(mut pair) = Pair::start_with(|dir| Cluster::any(1, dir, 1)) else { return };
+    let Some(mut pair) = Pair::start() else { return };
     let same =
         ["name", "flags", "db", "multi", "argv-mem", "cmd", "user", "redir", "resp", "events"];
     for before in ["ping", "client setname n", "client no-evict on", "readonly"] {
