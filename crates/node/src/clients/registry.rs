@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kontiki_routing::{Caller, PendingRead, Response};
 use kontiki_session::{Description, KillFilter, Push};
-use kontiki_types::Instant;
+use kontiki_types::{CollectBTree, Instant};
 use tokio::sync::{Notify, oneshot};
 use tracing::warn;
 
@@ -37,6 +37,17 @@ pub(crate) struct ClientSummary {
     pub(crate) connected_at: Instant,
     pub(crate) active_at: Instant,
     pub(crate) last_command: Option<&'static str>,
+}
+
+/// Returns the connections with these ids, or all if there is none, in order. It visits no others,
+/// since commands such as `CLIENT UNBLOCK` look up one connection among thousands.
+fn select<'a>(
+    entries: &'a BTreeMap<u64, RegisteredClient>,
+    ids: &[u64],
+) -> impl Iterator<Item = (&'a u64, &'a RegisteredClient)> {
+    let all = ids.is_empty().then(|| entries.iter()).into_iter().flatten();
+    let ids: BTreeSet<u64> = ids.iter().copied().collect_btree();
+    all.chain(ids.into_iter().filter_map(|id| entries.get_key_value(&id)))
 }
 
 /// All open connections of a node.
@@ -304,9 +315,8 @@ impl Registry {
     pub(crate) fn kill(&self, filter: &KillFilter, age_seconds: u64) -> usize {
         let now = clock::now();
         let entries = self.lock();
-        let matching = entries.iter().filter(|(id, entry)| {
-            filter.id.is_none_or(|wanted| wanted == **id)
-                && now.since(entry.connected_at).as_secs() >= age_seconds
+        let matching = select(&entries, filter.id.as_slice()).filter(|(id, entry)| {
+            now.since(entry.connected_at).as_secs() >= age_seconds
                 && filter.skip != Some(**id)
                 && filter.address.as_ref().is_none_or(|wanted| *wanted == entry.peer.to_string())
                 && filter
@@ -346,10 +356,8 @@ impl Registry {
     pub(crate) fn list(&self, ids: &[u64], kind: Option<&str>) -> String {
         let now = clock::now();
         let entries = self.lock();
-        let matching = entries.iter().filter(|(id, entry)| {
-            (ids.is_empty() || ids.contains(id))
-                && kind.is_none_or(|kind| kind == entry.outbox.gauges.kind())
-        });
+        let matching = select(&entries, ids)
+            .filter(|(_, entry)| kind.is_none_or(|kind| kind == entry.outbox.gauges.kind()));
         let mut text = String::new();
         for (id, RegisteredClient { outbox, peer, local, connected_at: since, description }) in
             matching
