@@ -119,9 +119,9 @@ impl Backlogs {
         let head = events.back().map_or(horizon.last(), |event| event.index);
         // Events are appended before their entries count as applied.
         let upto = applied.or(end.map(|(index, _)| index))?.max(head);
-        let (horizon, commit) = (*horizon, None);
+        let (horizon, commit, recovered) = (*horizon, None, Index(0));
         let mut batch =
-            EventBatch { group, after, upto, events: Vec::new(), horizon, head, commit };
+            EventBatch { group, after, upto, events: Vec::new(), horizon, head, commit, recovered };
         // Events behind a gap are of no use to the reader.
         let bytes_max = if horizon.last() <= after { bytes_max } else { 0 };
         let (mut bytes, mut first) = (0, None);

@@ -4,8 +4,9 @@
 //! order, or its loss has been reported.
 //!
 //! A cursor starts at its group's commit index, and the first subscription is confirmed only then. If
-//! the confirmation cannot wait, the cursor is *overdue*: the events that have committed by the time it
-//! starts may be old or new, so they count as lost.
+//! the confirmation cannot wait, as during an election, the cursor is *overdue*. It then continues from
+//! what the replicas had applied before the confirmation. Events that they have recovered from their
+//! logs may be old or new, so they count as lost, as do all if no replica had answered.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,6 +47,8 @@ struct Cursor {
     head: Index,
     /// The same as of the answers to the last report, which a replica that keeps up has applied by now.
     due: Index,
+    /// The last entry that a replica has recovered, if any has answered before the confirmation.
+    recovered: Option<Index>,
     is_streamed: bool,
     /// Whether events were requested since the last report. All replicas answer it, and one suffices.
     has_requested: bool,
@@ -57,9 +60,9 @@ struct Cursor {
 
 impl Cursor {
     fn new(phase: Phase) -> Self {
-        let (head, due, is_streamed, has_requested, gap, departure) = Default::default();
+        let (head, due, recovered, is_streamed, has_requested, gap, departure) = Default::default();
         let position = BEGINS_AFTER.index;
-        Self { phase, position, head, due, is_streamed, has_requested, gap, departure }
+        Self { phase, position, head, due, recovered, is_streamed, has_requested, gap, departure }
     }
 
     fn has_started(&self) -> bool {
@@ -194,7 +197,7 @@ impl Cursors {
         is_remote: bool,
         effects: &mut Vec<Effect>,
     ) -> Option<Acknowledgement> {
-        let EventBatch { group, after, upto, events, horizon, head, commit } = batch;
+        let EventBatch { group, after, upto, events, horizon, head, commit, recovered } = batch;
         let cursor = self.cursors.get_mut(&group)?;
         let has_events = !events.is_empty();
         cursor.head = cursor.head.max(head);
@@ -209,9 +212,12 @@ impl Cursors {
                 cursor.position = before.max(commit);
                 commit
             }
-            (Phase::Overdue, Some(commit)) => commit,
+            (Phase::Overdue, Some(commit)) => {
+                cursor.recovered.map_or(commit, |known| known.max(recovered).min(commit))
+            }
             (Phase::Starting, None) => {
                 cursor.position = before.max(upto);
+                cursor.recovered = cursor.recovered.max(Some(recovered));
                 return None;
             }
             (Phase::Overdue, None) => return None,

@@ -147,13 +147,15 @@ fn backlog_is_bounded_and_keeps_more_for_a_reader() {
 
 #[test]
 fn overdue_cursor_reports_the_events_of_unknown_age() {
-    for (last, expected) in [(10, &["12"][..]), (11, &["MessagesLost", "12"])] {
+    let cases = [(10, 11, &["12"][..]), (11, 11, &["MessagesLost", "12"]), (11, 10, &["11", "12"])];
+    for (last, recovered, expected) in cases {
         let mut reader = Reader::starting();
         assert_eq!(reader.read(&replica(0, 2..=10)), NOTHING);
         reader.cursors.mark_overdue();
         let mut backlogs = replica(0, 2..=last);
         backlogs.append(GROUP, vec![event(12, false)], Instant(0));
-        let batch = EventBatch { commit: Some(Index(11)), ..read(&backlogs, 10, usize::MAX) };
+        let (commit, recovered) = (Some(Index(11)), Index(recovered));
+        let batch = EventBatch { commit, recovered, ..read(&backlogs, 10, usize::MAX) };
         assert_eq!(reader.take(batch), expected);
     }
 }

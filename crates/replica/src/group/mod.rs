@@ -284,8 +284,8 @@ impl Group {
         let mut group = Self {
             id,
             me,
-            publications: Publications::default(),
-            release_0_6: ProposerDelivery::new(raft.last().index),
+            publications: Publications::new(raft.last().index),
+            release_0_6: ProposerDelivery::default(),
             raft,
             role: Role::Follower,
             term: Term(0),

@@ -29,6 +29,8 @@ struct Peer {
 
 #[derive(Debug, Default)]
 pub(super) struct Publications {
+    /// The end of the log when the replica was opened.
+    recovered: Index,
     /// The last entry with messages that this replica has applied, and that any replica has.
     delivered: Index,
     pub(super) announced: Index,
@@ -40,6 +42,10 @@ pub(super) struct Publications {
 }
 
 impl Publications {
+    pub(super) fn new(recovered: Index) -> Self {
+        Self { recovered, ..Self::default() }
+    }
+
     pub(super) fn holds_answers(&self) -> bool {
         !self.held.is_empty()
     }
@@ -57,6 +63,11 @@ impl Publications {
 }
 
 impl Group {
+    /// Returns the end of the log when the replica was opened.
+    pub(crate) fn recovered_index(&self) -> Index {
+        self.publications.recovered
+    }
+
     /// Returns the commit index, if it is of the current term and the leader's last known one.
     pub(crate) fn current_commit(&self) -> Option<Index> {
         let (raft, commit) = (&self.raft, self.raft.commit());

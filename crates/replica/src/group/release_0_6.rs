@@ -15,8 +15,6 @@ const TERMS_MAX: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct ProposerDelivery {
-    /// The end of the log when the replica was opened.
-    recovered: Index,
     led_terms: VecDeque<Term>,
     /// The last applied entry with messages, and its configuration, whose members deliver it.
     delivered: Option<(Index, Arc<Membership>)>,
@@ -27,10 +25,6 @@ pub(super) struct ProposerDelivery {
 }
 
 impl ProposerDelivery {
-    pub(super) fn new(recovered: Index) -> Self {
-        Self { recovered, ..Self::default() }
-    }
-
     pub(super) fn record_leadership(&mut self, term: Term) {
         self.led_terms.push_front(term);
         self.led_terms.truncate(TERMS_MAX);
@@ -45,7 +39,7 @@ impl Group {
 
     /// Returns whether a message was published before this node's subscribers connected.
     pub(crate) fn is_replay(&self, origin: EventOrigin) -> bool {
-        origin.index <= self.release_0_6.recovered || origin.is_old && self.is_starting
+        origin.index <= self.recovered_index() || origin.is_old && self.is_starting
     }
 
     /// Returns the configuration at the next entry to apply, and whether this replica has proposed it.

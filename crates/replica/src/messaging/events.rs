@@ -102,7 +102,8 @@ impl Messaging {
         let replica = replica_of(group, context);
         let batch =
             self.backlogs.read(group, after, replica.map(Group::applied_index), bytes_max)?;
-        Some(EventBatch { commit: replica.and_then(Group::current_commit), ..batch })
+        let recovered = replica.map_or(Index(0), Group::recovered_index);
+        Some(EventBatch { commit: replica.and_then(Group::current_commit), recovered, ..batch })
     }
 
     /// Sends the next batch to the readers that wait for one, if this node leads the group.

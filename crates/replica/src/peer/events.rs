@@ -72,11 +72,13 @@ pub(crate) struct EventBatch {
     pub(crate) head: Index,
     /// The group's commit index, if the replica knows a current one.
     pub(crate) commit: Option<Index>,
+    /// The end of the log when the replica was opened.
+    pub(crate) recovered: Index,
 }
 
 fields!(CursorReport { group, position, is_streamed });
 fields!(Horizon { messages, notifications });
-fields!(EventBatch { group, after, upto, events, horizon, head, commit });
+fields!(EventBatch { group, after, upto, events, horizon, head, commit, recovered });
 tagged!(EventMessage, "event feed message", {
     1 => Report { cursors }
     2 => Ack { group, position, wants_more }
