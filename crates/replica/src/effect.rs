@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_commands::command::Read;
+use kontiki_commands::command::keyspace_read::KeyspaceQuery;
 use kontiki_commands::command::record::ClusterRecord;
-use kontiki_commands::command::txn::keyspace_read::KeyspaceQuery;
 use kontiki_commands::command::txn::legacy_v2::Unresolved;
 use kontiki_commands::table::CommandId;
 use kontiki_raft::{ElectionEvent, Entries, Role, SnapshotMeta, WriteBatch};

@@ -15,6 +15,7 @@
 //! | `slot_ranges`, `txn` | per-group parts of keyspace commands; two-phase commit steps |
 //! | `generic`, `types`, `scripting` | the commands |
 //! | `run`, `probe`, `staging` | a pipeline's commands as one request; a write as a read; staged loading of large values |
+//! | `keyspace_read` | the steps of an atomic `KEYS` or `DBSIZE` across groups |
 //! | `settings`, `record` | the cluster-wide settings, and the record that holds them with the users |
 //! | `table` | lookup by name and by log tag, and parsing |
 //! | `server` | node-local commands, and ACL users, whose rules name table entries |
@@ -47,6 +48,7 @@ pub(crate) mod framework;
 pub mod generic;
 pub mod glob;
 pub mod import;
+pub mod keyspace_read;
 pub(crate) mod numeric;
 pub mod probe;
 pub mod record;
@@ -64,8 +66,8 @@ use bytes::Bytes;
 use kontiki_types::{ClientId, Index, LogTime};
 use kontiki_values::{Kind, Reply, Rules};
 
+use keyspace_read::KeyspaceStep;
 use txn::fetch::Fetch;
-use txn::keyspace_read::KeyspaceStep;
 use txn::legacy_v2::TxnStep;
 use txn::protocol::Step;
 
@@ -234,7 +236,7 @@ pub enum Read {
         /// The maximum number of keys.
         limit: u64,
     },
-    /// One group's part of an [atomic read of all keys](txn::keyspace_read), routed to the owner of
+    /// One group's part of an [atomic read of all keys](keyspace_read), routed to the owner of
     /// the first slot.
     Keyspace {
         /// Sorted, inclusive slot ranges.

@@ -14,10 +14,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use kontiki_commands::command::txn::encoding::decode_field;
-use kontiki_commands::command::txn::keyspace_read::{
+use kontiki_commands::command::keyspace_read::{
     AdvanceTime, KeyspaceQuery, KeyspaceStep, SlotsVersion,
 };
+use kontiki_commands::command::txn::encoding::decode_field;
 use kontiki_commands::command::{Read, SlotRanges};
 use kontiki_routing::{Caller, Failure, RequestBody, Response, SessionWrite, Target};
 use kontiki_types::{Instant, LogTime, Seq, Slot};

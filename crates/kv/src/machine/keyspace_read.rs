@@ -1,9 +1,9 @@
-//! A group's part of an [atomic read of all keys](kontiki_commands::command::txn::keyspace_read).
+//! A group's part of an [atomic read of all keys](kontiki_commands::command::keyspace_read).
 
 use std::ops::RangeInclusive;
 
+use kontiki_commands::command::keyspace_read::{KeyspaceQuery, KeyspaceStep, SlotsVersion};
 use kontiki_commands::command::txn::encoding::encode_field;
-use kontiki_commands::command::txn::keyspace_read::{KeyspaceQuery, KeyspaceStep, SlotsVersion};
 use kontiki_commands::command::{Read, to_ranges};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Index, LogTime, SLOTS, Slot};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use kontiki_commands::command::Read;
+use kontiki_commands::command::keyspace_read::KeyspaceQuery;
 use kontiki_commands::command::record::{AwaitRecord, ClusterRecord};
 use kontiki_commands::command::settings::{SettingValues, SettingsChange};
-use kontiki_commands::command::txn::keyspace_read::KeyspaceQuery;
 use kontiki_commands::command::txn::resolved::AwaitInvalidations;
 use kontiki_routing::Caller;
 use kontiki_types::{ClusterVersion, NodeId};

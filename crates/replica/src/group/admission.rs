@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::import::is_import;
+use kontiki_commands::command::keyspace_read::AdvanceTime;
 use kontiki_commands::command::run::WriteRun;
-use kontiki_commands::command::txn::keyspace_read::AdvanceTime;
 use kontiki_commands::command::txn::locks::{Footprint, LockSet};
 use kontiki_commands::command::txn::protocol::{Control, Step};
 use kontiki_commands::{Body, Proposal, WriteRequest};

@@ -4,12 +4,12 @@
 
 use kontiki_types::ClusterVersion;
 
+use crate::command::keyspace_read::AdvanceTime;
 use crate::command::record::CopyRecord;
 use crate::command::scripting::functions::Fcall;
 use crate::command::scripting::scripts::{Eval, ExecScripts};
 use crate::command::scripting::seed::Seed;
 use crate::command::settings::ChangeSettings;
-use crate::command::txn::keyspace_read::AdvanceTime;
 use crate::command::{Parsed, Write};
 
 impl Parsed {

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use kontiki_types::codec::{DecodeError, Field, Reader, VERSION, decode, tagged};
 
 use crate::command::framework::declare::Declared;
+use crate::command::keyspace_read::AdvanceTime;
 use crate::command::record::CopyRecord;
 use crate::command::settings::ChangeSettings;
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::table::tags;
 use crate::command::txn::barrier::RenewBarrier;
-use crate::command::txn::keyspace_read::AdvanceTime;
 use crate::command::txn::staged_write::StagedWrite;
 use crate::command::{Parsed, Read, Write};
 

@@ -23,6 +23,7 @@ use crate::command::generic::keys::{
 };
 use crate::command::generic::keyspace::{DbSize, Flush};
 use crate::command::import::{ImportFence, ImportStep, RaiseImportEpoch};
+use crate::command::keyspace_read::AdvanceTime;
 use crate::command::probe::{ValidateReads, WriteProbe};
 use crate::command::record::{AwaitRecord, CopyRecord};
 use crate::command::run::{AwaitedKeys, ReadRun, StaleReadVersions, StaleVersions, WriteRun};
@@ -37,7 +38,6 @@ use crate::command::server::users::{AllUsers, ChangeUser, DeleteUsers};
 use crate::command::settings::ChangeSettings;
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::txn::barrier::RenewBarrier;
-use crate::command::txn::keyspace_read::AdvanceTime;
 use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
 use crate::command::txn::resolved::{AwaitInvalidations, AwaitResolved};

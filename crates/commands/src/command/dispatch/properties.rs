@@ -12,10 +12,10 @@ use crate::command::framework::traits::LARGE;
 use crate::command::framework::traits::{Cost, Spread};
 use crate::command::generic::keyspace::SwapDb;
 use crate::command::import::{ImportAction, ImportStep};
+use crate::command::keyspace_read::KeyspaceStep;
 use crate::command::scripting::scripts::{ExecScripts, ScriptFlush};
 use crate::command::table::tags;
 use crate::command::txn::fetch::Fetch;
-use crate::command::txn::keyspace_read::KeyspaceStep;
 use crate::command::txn::protocol::Step;
 use crate::command::{Parsed, Read, Write, run};
 

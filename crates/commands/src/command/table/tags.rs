@@ -8,8 +8,8 @@ use super::index::str_eq;
 use super::{CommandId, Entry, Flag};
 use crate::command::framework::declare::{CommandEncoding, Declared, Decoder};
 use crate::command::framework::no_touch;
-use crate::command::txn::{barrier, keyspace_read, resolved, staged_write};
-use crate::command::{Read, TABLES, Write, import, record, run, staging};
+use crate::command::txn::{barrier, resolved, staged_write};
+use crate::command::{Read, TABLES, Write, import, keyspace_read, record, run, staging};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
 type WriteDecoder = fn(&mut Reader<'_>) -> Result<Write, DecodeError>;

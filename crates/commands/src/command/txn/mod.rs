@@ -4,7 +4,6 @@ pub mod barrier;
 mod control_encoding;
 pub mod encoding;
 pub mod fetch;
-pub mod keyspace_read;
 pub mod legacy_v2;
 pub mod locks;
 pub mod protocol;

@@ -7,6 +7,7 @@ use crate::command::generic::dump::LargeRestore;
 use crate::command::import::{
     ImportAction, ImportCheckpoint, ImportFence, ImportStep, RaiseImportEpoch,
 };
+use crate::command::keyspace_read::{AdvanceTime, KeyspaceQuery, KeyspaceStep};
 use crate::command::probe::{ValidateReads, WriteProbe};
 use crate::command::record::{AwaitRecord, CopyRecord};
 use crate::command::run::{AwaitedKeys, ReadRun, StaleReadVersions, StaleVersions, WriteRun};
@@ -18,7 +19,6 @@ use crate::command::settings::{ChangeSettings, Setting, SettingsChange};
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::txn::barrier::RenewBarrier;
 use crate::command::txn::fetch::Fetch;
-use crate::command::txn::keyspace_read::{AdvanceTime, KeyspaceQuery, KeyspaceStep};
 use crate::command::txn::legacy_v2::{Decision, RequestId, TxnStep};
 use crate::command::txn::locks::LockSet;
 use crate::command::txn::protocol::{Payload, Step, Txn};
