@@ -154,9 +154,12 @@ fn flush_reclaims_in_proportion_to_its_keys() {
     }
 }
 
+/// An operation on a store, which takes a running number.
+type Operation<'a> = &'a dyn Fn(&mut Replica, usize);
+
 /// Checks that each operation, repeated with a running number, allocates at most twice as much in the
 /// second store as in the first.
-fn assert_flat(stores: &mut [Replica; 2], operations: &[(&str, &dyn Fn(&mut Replica, usize))]) {
+fn assert_flat(stores: &mut [Replica; 2], operations: &[(&str, Operation<'_>)]) {
     for (name, operation) in operations {
         let [small, large] = stores
             .each_mut()
