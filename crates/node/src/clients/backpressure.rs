@@ -13,6 +13,9 @@
 //! window, and each may always have one write in flight. A stalled group or a large write therefore
 //! delays only its own flow. So that many flows cannot overrun the peer queues, each class also has a
 //! fixed limit, of which one flow takes at most half.
+//!
+//! Every replica stores a write's reply, so a short write such as `GETEX` can cost as much as a long
+//! one. Its reply is not known yet, so a write counts as at least the connection's previous one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -145,6 +148,8 @@ pub(crate) struct WriteTracker {
     free_bytes: usize,
     /// The claim of the first request that is not admitted.
     waiting: Option<Box<Claim>>,
+    /// The size of the reply to the last completed write.
+    reply_bytes: usize,
 }
 
 impl WriteTracker {
@@ -160,7 +165,7 @@ impl WriteTracker {
     ) -> usize {
         for (admitted, &Request { ticket, to, ref body }) in requests.iter().enumerate() {
             let RequestBody::Write(write) = body else { continue };
-            let bytes = write.proposal.len();
+            let bytes = write.proposal.len().max(self.reply_bytes);
             let free_bytes = bytes.min(FREE_BYTES - self.free_bytes);
             let mut claim = self.waiting.take();
             if claim.is_none() && free_bytes < bytes {
@@ -193,10 +198,17 @@ impl WriteTracker {
 
     /// Completes a request. If it was a write, reports its latency and frees its bytes.
     #[inline]
-    pub(crate) fn complete(&mut self, ticket: u64, control: &FlowControl, now: fn() -> Instant) {
+    pub(crate) fn complete(
+        &mut self,
+        ticket: u64,
+        reply_bytes: usize,
+        control: &FlowControl,
+        now: fn() -> Instant,
+    ) {
         let index = self.writes.binary_search_by_key(&ticket, |write| write.ticket);
         let Some(write) = index.ok().and_then(|index| self.writes.remove(index)) else { return };
         self.free_bytes -= write.free_bytes;
+        self.reply_bytes = reply_bytes;
         if let Some(claim) = write.claim {
             control.record_latency(claim.bytes, claim.submitted_at, now());
             control.update_share(claim.flow);
@@ -275,14 +287,26 @@ mod tests {
         let requests = [write(0, 1, 10 << 10), write(1, 1, 500 << 10)];
         let mut second = WriteTracker::default();
         assert_eq!(admit(&mut second, &requests, &control), 1);
-        first.complete(0, &control, || Instant(0));
+        first.complete(0, 0, &control, || Instant(0));
         let next = [write(1, 1, 900 << 10)];
         assert_eq!(admit(&mut first, &next, &control), 0, "the second connection is ahead");
         second.granted().await;
         assert_eq!(admit(&mut second, &requests[1..], &control), 1);
-        second.complete(1, &control, || Instant(0));
+        second.complete(1, 0, &control, || Instant(0));
         first.granted().await;
         assert_eq!(admit(&mut first, &next, &control), 1);
+    }
+
+    #[test]
+    fn short_write_counts_as_the_previous_reply() {
+        let control = FlowControl::new(WINDOW_BYTES_MIN);
+        let mut writers = [7 * MIB, 7 * MIB, 100].map(|reply_bytes| {
+            let mut tracker = writer(1, 30, &control);
+            tracker.complete(0, reply_bytes, &control, || Instant(0));
+            tracker
+        });
+        let admitted = writers.each_mut().map(|it| admit(it, &[write(1, 1, 30)], &control));
+        assert_eq!(admitted, [1, 0, 1]);
     }
 
     #[test]

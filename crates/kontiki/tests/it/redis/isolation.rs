@@ -87,6 +87,11 @@ impl Store {
         let is_done = AtomicBool::new(false);
         let clients = loads.iter().flat_map(|load| (0..load.clients).map(move |nth| (load, nth)));
         let clients: Vec<_> = clients.map(|(load, nth)| (load, nth, self.socket())).collect();
+        // A node learns the cost of a short write from the connection's previous one.
+        for (load, nth, socket) in clients.iter().filter(|it| it.0.command == Operation::GetEx) {
+            load.send(*nth, socket).expect("the request is sent");
+            skip_reply(&mut BufReader::new(socket)).expect("a reply");
+        }
         let (mut overtaking, count) = (Vec::new(), clients.len());
         thread::scope(|scope| {
             let _stop = OnDrop(|| is_done.store(true, Relaxed));
@@ -174,7 +179,7 @@ impl Bystander {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Operation {
     Get,
     /// Each client gets another reply, so that they share no buffer.
@@ -184,11 +189,14 @@ enum Operation {
     Set,
     /// A write with a large argument and a large reply.
     GetSet,
+    /// A short write with a large reply.
+    GetEx,
 }
 
 /// Clients that each repeat a request with a large argument or reply.
 struct Load {
     name: String,
+    command: Operation,
     clients: usize,
     /// One request for all clients, or one for each.
     requests: Vec<Vec<u8>>,
@@ -209,6 +217,7 @@ impl Load {
             Operation::HGetAll => vec![encode(&["HGETALL", &key])],
             Operation::Set => vec![encode(&["SET", &key, &value])],
             Operation::GetSet => vec![encode(&["GETSET", &key, &value])],
+            Operation::GetEx => vec![encode(&["GETEX", &key, "EX", "10000"])],
         };
         match command {
             Operation::HGetAll => {
@@ -219,7 +228,7 @@ impl Load {
             Operation::Set => {}
             _ => assert_eq!(client.text(&["SET", &key, &value]), "OK"),
         }
-        Self { name, clients, requests }
+        Self { name, command, clients, requests }
     }
 
     fn send(&self, nth: usize, mut socket: &TcpStream) -> io::Result<()> {
@@ -284,11 +293,11 @@ fn check_large_reads(clients: usize) {
 
 /// Runs each command at each size with `total_bytes` in flight, and then all of them at once.
 fn check_generated_loads(shape: Shape, total_bytes: usize) {
-    use Operation::{Get, GetRange, GetSet, HGetAll, Set};
+    use Operation::{Get, GetEx, GetRange, GetSet, HGetAll, Set};
     let store = Store::start(shape);
     let mut loads = Vec::new();
     for bytes in [700_000, 7 * MIB] {
-        for command in [Get, GetRange, HGetAll, Set, GetSet] {
+        for command in [Get, GetRange, HGetAll, Set, GetSet, GetEx] {
             let load = [Load::prepare(&store, command, bytes, total_bytes / bytes)];
             let overtaking = store.run(&load);
             let [Load { name, clients, .. }] = &load;

@@ -89,7 +89,7 @@ impl Session {
         let bytes =
             if bytes > bytes_max && self.deferred.is_write(ticket) { bytes_max } else { bytes };
         let free_bytes = self.free_reply_bytes();
-        self.writes.complete(ticket, &self.node.connections.flow, clock::now);
+        self.writes.complete(ticket, bytes, &self.node.connections.flow, clock::now);
         let fits = answer.is_some() && self.deferred.admits(ticket, bytes, free_bytes);
         if !fits && bytes <= bytes_max && self.deferred.defer(ticket, bytes) {
             return;
