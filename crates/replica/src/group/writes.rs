@@ -211,6 +211,10 @@ impl Group {
         if pending.backoff_until.is_some_and(|until| until > node.now) {
             return Dispatch::Later;
         }
+        // A starting replica may return the write once it is sent, and could no longer renew it.
+        if self.is_starting && pending.attempts == 0 && id.0.incarnation == self.me.incarnation {
+            pending.renew(self.estimate_timestamp(node));
+        }
         if leader.node != node.id {
             node.frames.forward_write(leader.node, (id, &pending.proposal), node.now, |frame| {
                 frame.forward(self.id, id.0, id.1, &pending.proposal);
