@@ -68,8 +68,10 @@ pub enum Event {
     Victims {
         /// The group.
         group: GroupId,
-        /// The keys with their versions; empty if no key can be evicted.
+        /// The keys with their versions.
         victims: Vec<(Bytes, u64)>,
+        /// Whether the state exceeds its quota, but no key can be evicted.
+        is_exhausted: bool,
     },
     /// Keys that clients are blocked on have changed.
     Changed {
@@ -218,7 +220,9 @@ impl Event {
             Self::Record(record) => core.adopt_record(record),
             Self::ScriptsTookEffect { group, entries } => core.scripts_took_effect(group, &entries),
             Self::Sized { group, size } => core.record_size(group, size),
-            Self::Victims { group, victims } => core.victims(group, victims),
+            Self::Victims { group, victims, is_exhausted } => {
+                core.victims(group, victims, is_exhausted)
+            }
             Self::Changed { group, keys } => core.blocked_keys_changed(group, keys),
             Self::Joints { group } => core.txns_changed(group),
             Self::Raised { group, cluster_version: version } => core.group_upgraded(group, version),

@@ -529,10 +529,15 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                 }
             }
             Task::ChooseVictims { group } => {
-                let victims = self.machines.get_mut(group).map(Machine::victims).transpose();
-                let victims =
-                    victims.map_err(|error| StageError::from_machine_error(group, &error))?;
-                outputs.events.push(Event::Victims { group, victims: victims.unwrap_or_default() });
+                let (mut victims, mut is_exhausted) = (Vec::new(), false);
+                if let Some(machine) = self.machines.get_mut(group) {
+                    victims = machine
+                        .victims()
+                        .map_err(|error| StageError::from_machine_error(group, &error))?;
+                    // A new leader's state may lag the size that the core knows from the previous one.
+                    is_exhausted = victims.is_empty() && machine.excess() > 0;
+                }
+                outputs.events.push(Event::Victims { group, victims, is_exhausted });
             }
             Task::Create { group, member } => return self.create(group, member, outputs),
             Task::Begin { group, member, beginning: initial_state } => {

@@ -20,13 +20,12 @@ impl Core {
         self.maxmemory.record_size(group, size, &self.context.replicas);
     }
 
-    /// Completes an [`Effect::ChooseVictims`] with the keys to evict and their versions.
-    pub fn victims(&mut self, group: GroupId, victims: Vec<(Bytes, u64)>) {
-        let has_victims = !victims.is_empty();
-        let quota =
-            self.with_group(group, |group, node| group.propose_eviction(victims, node)).flatten();
-        if let Some(quota) = quota {
-            self.maxmemory.record_victims(group, quota, has_victims);
+    /// Completes an [`Effect::ChooseVictims`] with the keys to evict and their versions. A group
+    /// `is_exhausted` if it exceeds its quota, but has none.
+    pub fn victims(&mut self, group: GroupId, victims: Vec<(Bytes, u64)>, is_exhausted: bool) {
+        if self.with_group(group, |group, node| group.propose_eviction(victims, node)) == Some(true)
+        {
+            self.maxmemory.record_exhaustion(group, is_exhausted);
         }
     }
 

@@ -13,8 +13,8 @@ use crate::txn::locks::QueuedWrite;
 /// The eviction in progress. There is at most one.
 #[derive(Debug, Default)]
 pub(super) struct Eviction {
-    /// The quota for which the apply stage is choosing victims.
-    pending_quota: Option<u64>,
+    /// Whether the apply stage is choosing victims.
+    is_choosing: bool,
     /// Index of the last proposed eviction. No more victims are chosen until it is applied.
     last_index: Index,
     /// Index of a flush that was proposed in a full store. Writes wait until its effect on the size
@@ -30,29 +30,28 @@ impl Group {
     pub(crate) fn evict_to(&mut self, quota: u64, node: &mut GroupContext<'_>) {
         if self.is_leader()
             && self.is_served()
-            && self.eviction.pending_quota.is_none()
+            && !self.eviction.is_choosing
             && self.state.applied.index >= self.eviction.last_index
         {
-            self.eviction.pending_quota = Some(quota);
+            self.eviction.is_choosing = true;
             node.effects.push(Effect::Quota { group: self.id, bytes: quota });
             node.effects.push(Effect::ChooseVictims { group: self.id });
         }
     }
 
-    /// Proposes the eviction of `victims`, if there are any. Returns the quota for which they were
-    /// chosen.
+    /// Proposes the eviction of `victims`, if there are any. Returns whether they were requested.
     pub(crate) fn propose_eviction(
         &mut self,
         victims: Vec<(Bytes, u64)>,
         node: &mut GroupContext<'_>,
-    ) -> Option<u64> {
+    ) -> bool {
         if !victims.is_empty() && self.is_leader() {
             let proposal = Proposal::evict(LogTime(0), victims).to_bytes();
             if let Ok(id) = self.propose(&proposal, node) {
                 self.eviction.last_index = id.index;
             }
         }
-        self.eviction.pending_quota.take()
+        std::mem::take(&mut self.eviction.is_choosing)
     }
 
     /// Returns whether a write is refused because the store is full.

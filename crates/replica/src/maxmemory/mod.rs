@@ -89,10 +89,9 @@ impl MaxMemory {
         self.record_usage(GroupUsage { group, applied, size, is_exhausted });
     }
 
-    /// Records whether a group has found any keys to evict for `quota`.
-    pub(crate) fn record_victims(&mut self, group: GroupId, quota: u64, has_victims: bool) {
+    /// Records whether a group exceeds its quota without any keys to evict.
+    pub(crate) fn record_exhaustion(&mut self, group: GroupId, is_exhausted: bool) {
         let Some(usage) = self.usage.get(group) else { return };
-        let is_exhausted = !has_victims && usage.size > quota;
         if is_exhausted != usage.is_exhausted {
             self.changed.insert(group);
             self.record_usage(GroupUsage { is_exhausted, ..usage });

@@ -350,7 +350,7 @@ impl StoreCluster {
         };
         if machine.inspect(&mut choose).is_ok() {
             self.with_node(leader, |node| {
-                node.input(Input::Event(Event::Victims { group, victims }))
+                node.input(Input::Event(Event::Victims { group, victims, is_exhausted: false }))
             });
         }
     }

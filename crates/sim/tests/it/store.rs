@@ -589,7 +589,7 @@ fn leadership_transfer_causes_no_errors() {
 
 #[test]
 fn writes_succeed_after_long_downtime() {
-    run("writes_succeed_after_long_downtime", scaled(2, 1), |seed| {
+    run("writes_succeed_after_long_downtime", scaled(16, 1), |seed| {
         let mut cluster = cluster(seed);
         leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 6);
@@ -645,7 +645,7 @@ fn replicas_evict_same_keys_across_crashes() {
                 let node = nodes[key % nodes.len()];
                 let words = ["SET", &format!("key:{round}:{key}"), &long, "EX", "9000"];
                 let completed = call(&mut cluster, node, &words);
-                assert!(completed.error().is_none() || key >= 40, "{:?}", completed.error());
+                assert_eq!(completed.error(), None, "key {key} of round {round}");
             }
             cluster.start(down).expect("the node restarts");
         }
