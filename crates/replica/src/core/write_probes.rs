@@ -76,7 +76,7 @@ impl Core {
         }
         let has_room = self.write_probes.len() < self.config.waiting_max;
         let leader = self.with_group_clean(group, |group, node| {
-            (group.term(), group.estimate_timestamp(node), group.is_served())
+            (group.term(), group.estimate_timestamp(node), group.is_served() && group.may_execute())
         });
         match (leader, probe.to_proposal().filter(|_| may_probe && has_room)) {
             (Some((term, log_time, true)), Some(proposal)) => {

@@ -280,7 +280,7 @@ impl Group {
     /// Replicas validate an execution's reads, but not the cluster version and the log time that it has
     /// assumed. A restarted node can be elected before it has replayed an upgrade or a clock jump, and a
     /// follower can apply an upgrade before its leader.
-    fn may_execute(&self) -> bool {
+    pub(crate) fn may_execute(&self) -> bool {
         let is_upgrading = self.state.cluster_version < ClusterVersion::NEWEST
             && self.state.applied.index < self.leading.upgrade_index;
         self.state.applied.term >= self.term && !is_upgrading
