@@ -32,9 +32,13 @@ const SCANS_MAX: usize = 8;
 /// The number of attempts that a batch gets even after its deadline, which one long scan can reach.
 const ATTEMPTS_MIN: u32 = 3;
 
-/// The time between a node's barriers, as a multiple of the last one's duration, and its limit.
-const COOLDOWN_FACTOR: u32 = 4;
-const COOLDOWN_MAX: Duration = Duration::from_millis(250);
+/// The time between a node's barriers, as a multiple of the last one's duration, and its limit. Writers
+/// lose about twice that duration, since aborted transactions start over.
+const COOLDOWN_FACTOR: u32 = 32;
+const COOLDOWN_MAX: Duration = Duration::from_millis(500);
+
+/// The most idle time that counts toward later cooldowns, so that a few calls in a row need not wait.
+const CREDIT_MAX: Duration = Duration::from_secs(1);
 
 /// The shortest time for which a barrier awaits the queries.
 const EXECUTION_TIME_MIN: Duration = Duration::from_millis(10);
@@ -298,7 +302,7 @@ impl ReadBarrier {
     fn release(&mut self, context: &mut Context) {
         let Some((since, _)) = self.held.take() else { return };
         let cooldown = context.now.since(since) * COOLDOWN_FACTOR;
-        self.next_at = context.now + cooldown.min(COOLDOWN_MAX);
+        self.next_at = self.next_at.max(context.now - CREDIT_MAX) + cooldown.min(COOLDOWN_MAX);
         self.acquired.drain(..).for_each(|lock| release(context, &lock));
     }
 }
