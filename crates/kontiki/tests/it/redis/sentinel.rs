@@ -158,14 +158,16 @@ fn replaying_node_is_neither_master_nor_healthy_nor_a_clone() {
     let push = ["RPUSH", "list"].into_iter().chain(elements.iter().map(String::as_str));
     client.text(&push.collect::<Vec<_>>());
     client.text(&["SET", "k", "v"]);
+    agreed_master(&nodes, &[1, 2, 3]);
+    // A running node could flush its state just before the kill, and have nothing to replay.
+    nodes.kill(1);
+    let master = agreed_master(&nodes, &[2, 3]);
+    until("a leader", || client.run(&["GET", "k"]).ok());
     // Few entries, whose replay takes about as long as they did.
     let until_at = Instant::now() + Duration::from_secs(10);
     while Instant::now() < until_at {
         client.text(&["SORT", "list", "ALPHA", "LIMIT", "0", "1", "STORE", "first"]);
     }
-    agreed_master(&nodes, &[1, 2, 3]);
-    nodes.kill(1);
-    let master = agreed_master(&nodes, &[2, 3]);
     let current = 5 - master;
     start_node(&mut nodes, 1);
     await_probe(&nodes.http(1), "/readyz", 503, "the node is catching up");
