@@ -126,8 +126,8 @@ impl<S: Store> Machine<S> {
             }
             let mut candidates = std::mem::take(&mut sample.candidates);
             let mut victim_count = candidates.len().div_ceil(SAMPLES_PER_VICTIM);
-            let is_last = candidates.is_empty();
-            if is_last && only_expiring {
+            let is_last = candidates.is_empty() && only_expiring;
+            if is_last {
                 // Use the expiry index: either the policy is `volatile-ttl`, or too few keys have
                 // an expiry for sampling to find them.
                 self.next_to_expire(order, excess, &mut candidates)?;
@@ -173,7 +173,8 @@ impl<S: Store> Machine<S> {
         let rows = self.merged();
         let start = ScanPosition::hashed(slot, choice);
         let mut remaining = SAMPLES;
-        for from in [start, ScanPosition::start_of(slot)] {
+        // Without wrapping around, the last slots would be in most samples, and alone in some.
+        for from in [start, ScanPosition::START] {
             let mut live = LiveRows::from(from, slots).without_pages();
             while remaining > 0
                 && let Some(chunk) = live.chunk(&rows, slots, remaining)?

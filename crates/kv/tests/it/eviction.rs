@@ -1,5 +1,6 @@
 //! Eviction under `maxmemory`.
 
+use kontiki_commands::command::functions::{KeepLibraries, Library, SystemKey};
 use kontiki_commands::command::{Parsed, Write, parse_in};
 use kontiki_commands::{EventFlags, Proposal};
 use kontiki_kv::{Limit, Policy};
@@ -88,6 +89,22 @@ fn lru_and_ttl_policies_pick_right_victims() {
         evicted.len() > 50 && evicted.last() == Some(&(2 * (evicted.len() as u32 - 1))),
         "{evicted:?}"
     );
+}
+
+/// Regression test: a sample that began in the last used slot, at a system key, found no victim.
+#[test]
+fn every_sample_finds_the_only_evictable_key() {
+    let mut group = Group::new();
+    group.machine.set_limit(Limit { bytes: 1, policy: Policy::named("allkeys-lru").unwrap() });
+    let libraries = vec![Library { name: "l".into(), code: "code".into(), functions: Vec::new() }];
+    let keep = KeepLibraries { system_key: SystemKey, libraries, flushes: false, replaces: true };
+    assert_eq!(group.execute(&keep.into()), Reply::Ok);
+    // The tag's slot is 0. Each entry draws another sample.
+    for _ in 0..50 {
+        group.run("INCR {06S}");
+        while group.machine.count_expiring().unwrap() {}
+        assert_eq!(group.machine.victims().unwrap().len(), 1);
+    }
 }
 
 #[test]
