@@ -27,5 +27,5 @@ pub(crate) use readers::Readers;
 /// The interval at which a node reports its cursors.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The silence after which a replica forgets a reader.
+/// The silence after which a replica neither streams to a reader nor waits for it.
 const READER_TIMEOUT: Duration = Duration::from_secs(2);

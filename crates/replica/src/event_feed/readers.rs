@@ -6,6 +6,7 @@ use kontiki_shard::GroupRef;
 use kontiki_types::{CollectBTree, Index, Instant, NodeId};
 
 use super::READER_TIMEOUT;
+use super::backlog::AGE_MAX;
 use crate::peer::CursorReport;
 
 #[derive(Clone, Copy, Debug)]
@@ -19,26 +20,28 @@ struct PeerCursor {
 #[derive(Debug)]
 struct Reader {
     cursors: BTreeMap<GroupRef, PeerCursor>,
-    expires_at: Instant,
+    reported_at: Instant,
 }
 
 /// The cursors of the peers with subscribers. They include groups without a local replica, so that a
 /// new replica knows its readers from its first entry on.
 #[derive(Debug, Default)]
-pub(crate) struct Readers(BTreeMap<NodeId, Reader>);
+pub(crate) struct Readers {
+    active: BTreeMap<NodeId, Reader>,
+    /// The readers that have stopped reporting. Nothing waits for them, but their events are kept.
+    silent: BTreeMap<NodeId, Reader>,
+}
 
 impl Readers {
     /// Replaces a peer's cursors.
     pub(crate) fn on_report(&mut self, peer: NodeId, cursors: &[CursorReport], now: Instant) {
-        let old = self.0.remove(&peer).map(|reader| reader.cursors).unwrap_or_default();
+        self.silent.remove(&peer);
+        let old = self.active.remove(&peer).map(|reader| reader.cursors).unwrap_or_default();
         let cursors = cursors.iter().map(|&CursorReport { group, position, is_streamed }| {
             let sent = old.get(&group).map_or(Index(0), |cursor| cursor.sent);
             (group, PeerCursor { position, is_streamed, sent })
         });
-        self.0.insert(
-            peer,
-            Reader { cursors: cursors.collect_btree(), expires_at: now + READER_TIMEOUT },
-        );
+        self.active.insert(peer, Reader { cursors: cursors.collect_btree(), reported_at: now });
     }
 
     pub(crate) fn on_ack(&mut self, peer: NodeId, group: GroupRef, position: Index) {
@@ -52,7 +55,18 @@ impl Readers {
     }
 
     pub(crate) fn expire(&mut self, now: Instant) {
-        self.0.retain(|_, reader| reader.expires_at > now);
+        let is_silent =
+            |_: &_, reader: &mut Reader| now.since(reader.reported_at) >= READER_TIMEOUT;
+        self.silent.extend(self.active.extract_if(.., is_silent));
+        self.silent.retain(|_, reader| now.since(reader.reported_at) < AGE_MAX);
+    }
+
+    /// Returns whether any reader, even a silent one, has yet to deliver the entry `index`.
+    pub(crate) fn lack(&self, group: GroupRef, index: Index) -> bool {
+        let readers = self.active.values().chain(self.silent.values());
+        readers
+            .filter_map(|it| it.cursors.get(&group))
+            .any(|it| it.position.unwrap_or_default() < index)
     }
 
     /// Returns the readers of a group, each with the entry up to which it has delivered the events.
@@ -70,10 +84,12 @@ impl Readers {
     }
 
     fn cursors(&self, group: GroupRef) -> impl Iterator<Item = (NodeId, &PeerCursor)> {
-        self.0.iter().filter_map(move |(&peer, reader)| Some((peer, reader.cursors.get(&group)?)))
+        self.active
+            .iter()
+            .filter_map(move |(&peer, reader)| Some((peer, reader.cursors.get(&group)?)))
     }
 
     fn cursor_mut(&mut self, peer: NodeId, group: GroupRef) -> Option<&mut PeerCursor> {
-        self.0.get_mut(&peer)?.cursors.get_mut(&group)
+        self.active.get_mut(&peer)?.cursors.get_mut(&group)
     }
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use kontiki_routing::{Message, Topic};
 use kontiki_shard::GroupRef;
-use kontiki_types::{GroupId, Index, Instant};
+use kontiki_types::{GroupId, Index, Instant, NodeId};
 
 use super::backlog::{AGE_MAX, AWAITED_BYTES_MAX, BYTES_MAX};
 use super::cursors::{DEPARTURE_TIMEOUT, GAP_TIMEOUT};
-use super::{Backlogs, Cursors, Event, REPORT_INTERVAL};
+use super::{Backlogs, Cursors, Event, READER_TIMEOUT, REPORT_INTERVAL, Readers};
 use crate::effect::Effect;
-use crate::peer::EventBatch;
+use crate::peer::{CursorReport, EventBatch};
 
 const GROUP: GroupRef = GroupRef { id: GroupId(1), joined: 0 };
 const NOTHING: [&str; 0] = [];
@@ -143,6 +143,18 @@ fn backlog_is_bounded_and_keeps_more_for_a_reader() {
         let kept = 200 - read(&backlogs, 0, 0).horizon.messages.0;
         assert_eq!(kept as usize, (bytes_max >> 20) - 1);
     }
+}
+
+#[test]
+fn silent_reader_keeps_its_events_but_is_not_awaited() {
+    let report = [CursorReport { group: GROUP, position: Some(Index(4)), is_streamed: true }];
+    let mut readers = Readers::default();
+    readers.on_report(NodeId(2), &report, Instant(0));
+    readers.expire(Instant(0) + READER_TIMEOUT);
+    assert_eq!((readers.positions(GROUP).count(), readers.ready(GROUP)), (0, Vec::new()));
+    assert!(readers.lack(GROUP, Index(5)) && !readers.lack(GROUP, Index(4)));
+    readers.expire(Instant(0) + AGE_MAX);
+    assert!(!readers.lack(GROUP, Index(5)));
 }
 
 #[test]

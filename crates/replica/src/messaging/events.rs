@@ -88,8 +88,7 @@ impl Messaging {
     }
 
     pub(super) fn trim_backlogs(&mut self, context: &CoreContext) {
-        let is_awaited = |group, index| self.readers.positions(group).any(|(_, at)| at < index);
-        self.backlogs.trim(context.now, is_awaited);
+        self.backlogs.trim(context.now, |group, index| self.readers.lack(group, index));
     }
 
     fn read(
