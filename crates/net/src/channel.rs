@@ -73,7 +73,7 @@ fn connector(connect_timeout: Duration) -> HttpConnector<Resolver> {
 fn endpoint(address: &str, tls: Option<&Tls>) -> Result<Endpoint, SecurityError> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
-        .map_err(SecurityError::Unusable)?
+        .map_err(|_| SecurityError::Address)?
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES)

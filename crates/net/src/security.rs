@@ -299,6 +299,9 @@ pub enum SecurityError {
     /// TLS cannot be enabled or disabled at runtime.
     #[error("enabling or disabling TLS requires a restart")]
     NeedsStart,
+    /// An address is malformed. It is not quoted, since it may contain a password.
+    #[error("an address must be a single HOST:PORT")]
+    Address,
     /// The TLS library rejected the material.
     #[error("unusable TLS material: {0}")]
     Unusable(#[source] tonic::transport::Error),
