@@ -33,8 +33,8 @@ const SCANS_MAX: usize = 8;
 const ATTEMPTS_MIN: u32 = 3;
 
 /// The time between a node's barriers, as a multiple of the last one's duration, and its limit. Writers
-/// lose about twice that duration, since aborted transactions start over.
-const COOLDOWN_FACTOR: u32 = 32;
+/// lose up to three times that duration, since aborted transactions start over.
+const COOLDOWN_FACTOR: u32 = 64;
 const COOLDOWN_MAX: Duration = Duration::from_millis(500);
 
 /// The most idle time that counts toward later cooldowns, so that a few calls in a row need not wait.
