@@ -95,6 +95,7 @@ impl Group {
             Control::ReleaseBarrier(id, _) => locks.release(id),
             _ => return false,
         }
+        self.leading.coordinator.record_barrier(node.now);
         true
     }
 

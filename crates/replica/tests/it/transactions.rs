@@ -1,11 +1,12 @@
 //! Tests of the coordinator's decision on a cross-group transaction.
 
+use bytes::Bytes;
 use kontiki_commands::TxnId;
 use kontiki_commands::command::numbers::IncrBy;
 use kontiki_commands::command::txn::barrier::barrier_key;
 use kontiki_commands::command::txn::protocol::{Control, Txn};
 use kontiki_commands::command::{Parsed, Write};
-use kontiki_routing::{RequestBody, Response, SessionWrite, Target};
+use kontiki_routing::{Coordination, RequestBody, Response, SessionWrite, Target};
 use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, NodeId, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -15,15 +16,19 @@ use crate::world::{World, client, get, session};
 const KEYS: [&str; 2] = ["b", "a"];
 
 fn world() -> World {
-    let groups: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])];
+    let mut world = upgraded_world(&[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])]);
+    let routing = world.core(1).routing_table();
+    assert_eq!(KEYS.map(|key| routing.owner(slot(key))), [Some(GroupId(1)), Some(GroupId(2))]);
+    world
+}
+
+fn upgraded_world(groups: &[(u32, &[u64])]) -> World {
     let mut world = World::new(3, groups);
-    world.wait_for_leaders(&[0, 1, 2]);
+    world.wait_for_leaders(&groups.iter().map(|(id, _)| *id).collect::<Vec<_>>());
     world.until("the newest cluster version", |world| {
         let mut machines = world.nodes.values().flat_map(|node| node.machines.values());
         machines.all(|machine| machine.cluster_version() == ClusterVersion::NEWEST)
     });
-    let routing = world.core(1).routing_table();
-    assert_eq!(KEYS.map(|key| routing.owner(slot(key))), [Some(GroupId(1)), Some(GroupId(2))]);
     world
 }
 
@@ -158,6 +163,37 @@ fn plain_write_waits_for_a_barrier_outside_the_log() {
     let key = world.core(1).routing_table().key_in_each_group(barrier_key)[&GroupId(2)].clone();
     control(&mut world, 2, Control::ReleaseBarrier(id, key));
     assert_eq!(reply(&mut world, 1, ticket), Reply::Integer(1));
+}
+
+/// Node 1 lacks a group, so it coordinates its clients' writes until they conflict with others'.
+#[test]
+fn aborts_by_barriers_are_not_contention() {
+    let mut world = upgraded_world(&[(0, &[1, 2, 3]), (1, &[1]), (2, &[2]), (3, &[1])]);
+    let keys = world.core(1).routing_table().key_in_each_group(barrier_key);
+    let mut seqs = 1..;
+    let mut in_both_groups = |world: &mut World, control: &dyn Fn(Bytes) -> Control| {
+        for (group, key) in [GroupId(1), GroupId(3)].into_iter().zip(KEYS) {
+            let write = control(keys[&group].clone()).into();
+            let write = session(client(2), seqs.next().unwrap(), None, key, &write, world);
+            let ticket = world.request(1, Target::Group(group), RequestBody::Write(write));
+            reply(world, 1, ticket);
+        }
+    };
+    for count in 1..=8 {
+        let id = TxnId { client: client(2), seq: Seq(count) };
+        in_both_groups(&mut world, &|key| {
+            let txn = Txn { id, coordinator_slot: Slot::of(&key), deadline: LogTime(u64::MAX) };
+            Control::AcquireBarrier(txn, key)
+        });
+        let write = increment_both(count, &world);
+        let ticket = send(&mut world, write);
+        world.run(20);
+        assert!(world.take_answer(1, ticket).is_none(), "the transaction has passed the barrier");
+        in_both_groups(&mut world, &|key| Control::ReleaseBarrier(id, key));
+        assert_eq!(reply(&mut world, 1, ticket), both(count as i64));
+        assert_eq!(world.core(1).coordination(), Coordination::Gateway);
+        world.run(200);
+    }
 }
 
 #[test]

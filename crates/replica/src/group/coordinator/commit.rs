@@ -333,7 +333,9 @@ impl Group {
         self.release(&batch, node);
         self.leading.coordinator.reschedule();
         let is_alone = batch.requests.len() == 1;
-        if setback == Setback::Conflict && batch.lane == Lane::Distributed {
+        // A barrier aborts batches that have no rival, so it must not slow down the later ones.
+        let has_met_barrier = node.now < self.leading.coordinator.barrier_aborts_until;
+        if setback == Setback::Conflict && batch.lane == Lane::Distributed && !has_met_barrier {
             self.leading.coordinator.pessimistic_until = node.now + PESSIMISTIC_FOR;
             self.leading.coordinator.cautious_until = node.now + CAUTIOUS_FOR;
             let backs_off = batch.locks.0.is_empty() && node.contention.record_conflict(node.now);

@@ -65,6 +65,9 @@ const SYNCED_FOR: Duration = Duration::from_millis(20);
 /// How long all batches sync after one has failed validation, perhaps because of a stale replica.
 const CAUTIOUS_FOR: Duration = Duration::from_secs(10);
 
+/// How long after a step of a snapshot barrier a batch's conflict is attributed to that barrier.
+const BARRIER_ABORTS_FOR: Duration = Duration::from_millis(50);
+
 /// The most distributed batches between syncing and their commit. More would make them smaller.
 const DISTRIBUTED_MAX: usize = 2;
 
@@ -188,6 +191,7 @@ pub(super) struct Coordinator {
     unanswered: BTreeSet<u64>,
     pessimistic_until: Instant,
     cautious_until: Instant,
+    barrier_aborts_until: Instant,
     /// The time of each participant's last answer to a step.
     answered_at: BTreeMap<GroupId, Instant>,
     /// Whether something has changed that may let a batch start.
@@ -206,6 +210,12 @@ impl Coordinator {
 
     pub(super) fn reschedule(&mut self) {
         self.may_start = true;
+    }
+
+    /// Records a step of a snapshot barrier in the own group. The participants log theirs at about
+    /// the same time, and their votes to abort do not say why.
+    pub(super) fn record_barrier(&mut self, now: Instant) {
+        self.barrier_aborts_until = now + BARRIER_ABORTS_FOR;
     }
 
     /// Returns when the next scan for unfinished transactions is due.
