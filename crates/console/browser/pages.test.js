@@ -94,7 +94,7 @@ test("paging through the keys finds each of them, in all groups", async () => {
   const names = Array.from({ length: 400 }, (_, number) => `page:${number}`);
   await cluster.redis("MSET", ...names.flatMap((name) => [name, "v"]));
   const found = [];
-  for (let cursor = "0"; cursor !== null; ) {
+  for (let cursor = "0"; cursor !== null;) {
     const page = await api(`keys?pattern=page:*&cursor=${cursor}`);
     found.push(...page.keys);
     cursor = page.cursor;

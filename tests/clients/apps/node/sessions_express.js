@@ -1,7 +1,9 @@
 // express-session with connect-redis: what a visitor left stays on the server.
 
 const assert = require("node:assert/strict");
-const { RedisStore } = require("connect-redis");
+const path = require("node:path");
+// The package exports itself only to `import`, which ignores NODE_PATH.
+const { RedisStore } = require(path.join(process.env.NODE_PATH, "connect-redis/dist/connect-redis.js"));
 const express = require("express");
 const session = require("express-session");
 const { createClient } = require("redis");
@@ -22,9 +24,9 @@ async function main() {
   });
 
   const cookies = {};
-  const get = async (visitor, path) => {
+  const get = async (visitor, route) => {
     const headers = cookies[visitor] ? { cookie: cookies[visitor] } : {};
-    const answer = await fetch(`http://127.0.0.1:${server.address().port}${path}`, { headers });
+    const answer = await fetch(`http://127.0.0.1:${server.address().port}${route}`, { headers });
     cookies[visitor] = answer.headers.get("set-cookie")?.split(";")[0] ?? cookies[visitor];
     return answer.json();
   };
