@@ -1,7 +1,7 @@
 # docker build -t kontiki .
 # docker run -p 127.0.0.1:6379:7001 -e KONTIKI_LISTEN=0.0.0.0:7001 -e KONTIKI_REQUIREPASS=... kontiki
 
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --profile dist --bin kontiki

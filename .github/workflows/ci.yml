@@ -22,21 +22,13 @@ jobs:
           cache: ci
       - run: bash .ci/run
 
-  minimum-rust:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v5
-      - name: Install the `rust-version` of Cargo.toml
-        run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
-      - uses: Swatinem/rust-cache@v2
-      - run: cargo check --workspace --all-targets --locked
-
   macos:
     runs-on: macos-15
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
+      - name: Install the `rust-version` of Cargo.toml
+        run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
       - uses: Swatinem/rust-cache@v2
       - run: brew install redis
       - run: cargo test --workspace --locked --no-run

@@ -1,5 +1,5 @@
 name: Set up
-description: Installs Rust and micromamba, and restores the caches, for the scripts in .ci
+description: Installs Rust, Node.js and micromamba, and restores the caches, for the scripts in .ci
 
 inputs:
   cache:
@@ -13,11 +13,14 @@ runs:
     - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 26
     - shell: bash
       run: |
         # Lints and instruction counts change with the compiler.
-        rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
-        rustup default 1.95.0
+        rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt
+        rustup default 1.100.1
         # Without micromamba on the PATH, the tests against these programs would be skipped.
         micromamba --version
         # Ubuntu packages Chromium only as a snap.

@@ -205,6 +205,7 @@ pub enum ClientCertificates {
     Required,
 }
 
+#[expect(deprecated, reason = "see `rustls` in the workspace's Cargo.toml")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())))

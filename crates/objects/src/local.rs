@@ -28,7 +28,7 @@ pub(super) fn parse_file_url(url: &[u8]) -> Option<io::Result<PathBuf>> {
 
 pub(super) fn length(path: &Path) -> io::Result<Option<u64>> {
     match fs::metadata(path) {
-        Ok(metadata) => Ok(Some(metadata.len()).filter(|_| metadata.is_file())),
+        Ok(metadata) => Ok(metadata.is_file().then_some(metadata.len())),
         Err(error) if is_absent(&error) => Ok(None),
         Err(error) => Err(error),
     }

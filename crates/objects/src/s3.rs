@@ -65,6 +65,7 @@ pub(super) fn open(bucket: &str) -> io::Result<Store> {
     // An explicit `http://` endpoint opts out of TLS.
     let allow_http = endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
     // The HTTP client uses the process-wide crypto provider, which may already be installed.
+    #[expect(deprecated, reason = "see `rustls` in the workspace's Cargo.toml")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(5), ..BackoffConfig::default() };
     let retry = RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_TIMEOUT, backoff };

@@ -61,7 +61,7 @@ impl WallClocks {
     pub(crate) fn lower_median_of_all(&self, now: Instant, local: LogTime) -> Option<LogTime> {
         let samples = self.samples.values().map(|&(wall, at)| (wall, now.since(at)));
         let fresh = samples.filter(|(_, age)| *age < SAMPLE_LIFETIME);
-        let mut clocks: SmallVec<[LogTime; 8]> =
+        let mut clocks: SmallVec<LogTime, 8> =
             fresh.map(|(wall, age)| advance_by(wall, age)).collect();
         let has_others = self.has_remote_voters || !self.samples.is_empty();
         if has_others && clocks.is_empty() {
@@ -82,7 +82,7 @@ impl WallClocks {
         voters: impl Iterator<Item = NodeId>,
     ) -> Option<LogTime> {
         let mut count = 0;
-        let mut clocks = SmallVec::<[LogTime; 8]>::new();
+        let mut clocks = SmallVec::<LogTime, 8>::new();
         for voter in voters {
             count += 1;
             if voter == me {

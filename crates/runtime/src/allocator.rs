@@ -1,38 +1,23 @@
-//! mimalloc, called through its plain entry points wherever their alignment suffices.
-//!
-//! The `mimalloc` crate always requests an explicit alignment. Once a size class has no free block,
-//! such a request is served from a larger class, at ten times the cost, and never refills its own.
+//! The global allocator, mimalloc, and when it returns freed memory to the system.
 
-#![expect(unsafe_code, reason = "calls foreign functions")]
-
-use std::alloc::{GlobalAlloc, Layout};
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 use std::hint::black_box;
 use std::time::Duration;
 use std::{io, thread};
 
 use kontiki_bench::allocations::Counting;
-use libmimalloc_sys as ffi;
-
-/// The alignment of every block.
-const ALIGNMENT: usize = align_of::<usize>();
+use mimalloc::MiMalloc;
+use mimalloc::sys::mi_option_purge_delay;
 
 /// The global allocator. It counts allocations while `bench raft` enables counting.
 #[global_allocator]
 static ALLOCATOR: Counting<MiMalloc> = Counting(MiMalloc);
-
-struct MiMalloc;
 
 /// The interval at which freed memory returns to the system. It is mimalloc's default delay.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The delay after which any thread purges, should the background thread be late.
 const FALLBACK_PURGE_DELAY_MS: c_long = 5000;
-
-unsafe extern "C" {
-    fn mi_option_set(option: c_int, value: c_long);
-    fn mi_collect(force: bool);
-}
 
 /// Makes the allocator return freed memory to the system at once. A process whose threads keep
 /// changing otherwise holds about twice what it uses.
@@ -58,50 +43,13 @@ pub fn release_memory_in_background() -> io::Result<()> {
 
 /// Returns the pages that any thread has freed to the system.
 fn purge() {
-    // `mi_collect` does nothing on a thread that has never allocated.
+    // `collect` does nothing on a thread that has never allocated.
     drop(black_box(Box::new(0_u8)));
-    // SAFETY: the call may run on any thread, and releases only memory that is free.
-    unsafe { mi_collect(true) }
+    mimalloc::collect(true);
 }
 
 fn set_purge_delay(milliseconds: c_long) {
-    /// `mi_option_purge_delay`, for which the bindings have no constant.
-    const PURGE_DELAY: c_int = 15;
-    // SAFETY: the call stores an integer in mimalloc's table of options, and checks the index.
-    unsafe { mi_option_set(PURGE_DELAY, milliseconds) }
-}
-
-// SAFETY: each call returns null, or a block of the requested size and at least the requested
-// alignment. `mi_free` and both forms of `mi_realloc` accept any such block, from any thread.
-unsafe impl GlobalAlloc for MiMalloc {
-    #[inline]
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match layout.align() {
-            ..=ALIGNMENT => unsafe { ffi::mi_malloc(layout.size()) }.cast(),
-            align => unsafe { ffi::mi_malloc_aligned(layout.size(), align) }.cast(),
-        }
-    }
-
-    #[inline]
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        match layout.align() {
-            ..=ALIGNMENT => unsafe { ffi::mi_zalloc(layout.size()) }.cast(),
-            align => unsafe { ffi::mi_zalloc_aligned(layout.size(), align) }.cast(),
-        }
-    }
-
-    #[inline]
-    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
-        unsafe { ffi::mi_free(block.cast()) }
-    }
-
-    #[inline]
-    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        match layout.align() {
-            ..=ALIGNMENT => unsafe { ffi::mi_realloc(block.cast(), size) }.cast(),
-            align => unsafe { ffi::mi_realloc_aligned(block.cast(), size, align) }.cast(),
-        }
-    }
+    mimalloc::option_set(mi_option_purge_delay, milliseconds);
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -167,7 +167,9 @@ impl HyperLogLog {
         let raise = |value: &mut u8, other: u8| *value = (*value).max(other);
         match &self.registers {
             Registers::Dense(packed) => {
-                for (registers, bytes) in values.chunks_exact_mut(4).zip(packed.chunks_exact(3)) {
+                for (registers, bytes) in
+                    values.as_chunks_mut::<4>().0.iter_mut().zip(packed.as_chunks::<3>().0)
+                {
                     let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
                     for (nth, value) in registers.iter_mut().enumerate() {
                         raise(value, (bits >> (6 * nth) & 0x3f) as u8);
@@ -313,19 +315,19 @@ fn raise_dense(packed: &mut [u8], register: usize, value: u8) -> bool {
 }
 
 fn pack_dense(values: &[u8]) -> Vec<u8> {
-    let three = |registers: &[u8]| {
+    let three = |registers: &[u8; 4]| {
         let bits = registers.iter().rev().fold(0, |bits, value| bits << 6 | u32::from(*value));
         bits.to_le_bytes().into_iter().take(3)
     };
-    values.chunks_exact(4).flat_map(three).collect()
+    values.as_chunks::<4>().0.iter().flat_map(three).collect()
 }
 
 fn unpack_dense(dense: &[u8]) -> Vec<u8> {
-    let four = |bytes: &[u8]| {
+    let four = |bytes: &[u8; 3]| {
         let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
         [0, 6, 12, 18].map(|shift| (bits >> shift & 0x3f) as u8)
     };
-    dense.chunks_exact(3).flat_map(four).collect()
+    dense.as_chunks::<3>().0.iter().flat_map(four).collect()
 }
 
 /// Estimates the cardinality from register values. An empty slice yields 0.

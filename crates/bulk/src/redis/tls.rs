@@ -44,6 +44,7 @@ impl SourceTls {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(authorities);
         ensure!(!roots.is_empty(), "found no CA to trust\nhint: pass --source-tls-authority FILE");
+        #[expect(deprecated, reason = "see `rustls` in the workspace's Cargo.toml")]
         let provider = Arc::new(crypto::ring::default_provider());
         let algorithms = provider.signature_verification_algorithms;
         let chain =

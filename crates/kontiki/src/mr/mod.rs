@@ -479,7 +479,7 @@ struct DumpArgs {
 pub(crate) fn run(args: MrArgs) -> Result<()> {
     match &args.command {
         MrCommand::Run(args) => {
-            args.store.apply(Some(&args.access).filter(|_| args.coordinator.is_none()), false);
+            args.store.apply(args.coordinator.is_none().then_some(&args.access), false);
         }
         MrCommand::Coordinator(args) => args.store.apply(None, false),
         MrCommand::Worker(args) => args.store.apply(None, args.parent.is_some()),

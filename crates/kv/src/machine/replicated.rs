@@ -7,7 +7,7 @@ use kontiki_commands::command::txn::protocol::{Reads, Txn};
 use kontiki_commands::command::{Parsed, Read, Write};
 use kontiki_types::{ClusterVersion, LogId, LogTime, Slot};
 use kontiki_values::{Rules, Store, layout};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::locks::Locks;
 use crate::ownership::{Closed, first_closed};
@@ -87,7 +87,7 @@ impl ReplicatedState {
             let barrier = || self.write_barrier().map(Closed::locked);
             return first_closed(&**ownership, [slot]).or_else(barrier);
         }
-        let mut slots: SmallVec<[Slot; 8]> = smallvec![slot];
+        let mut slots: SmallVec<Slot, 8> = SmallVec::from([slot]);
         write.each_key(&mut |key| slots.push(Slot::of(key)));
         let closed = first_closed(&**ownership, slots);
         if closed.is_none() && write.is_flush() {
@@ -125,7 +125,7 @@ impl ReplicatedState {
     /// Returns the rejection for a read that touches an unserved slot.
     pub(crate) fn reject_if_closed(&self, read: &Read) -> Option<QueryAnswer> {
         let ownership = self.ownership.as_ref()?;
-        let mut slots = SmallVec::<[Slot; 8]>::new();
+        let mut slots = SmallVec::<Slot, 8>::new();
         read.each_key(&mut |key| slots.push(Slot::of(key)));
         slots.extend(read.start_slot());
         let closed = first_closed(&**ownership, slots);

@@ -42,7 +42,7 @@ impl<S: Store> Machine<S> {
         each_key: impl FnOnce(&mut dyn FnMut(&'a Bytes)),
         intent: Intent,
     ) {
-        let mut keys = SmallVec::<[&[u8]; WARMED_KEYS_MAX]>::new();
+        let mut keys = SmallVec::<&[u8], WARMED_KEYS_MAX>::new();
         each_key(&mut |key| {
             if keys.len() < WARMED_KEYS_MAX {
                 keys.push(key);

@@ -260,7 +260,12 @@ impl ShuffleFile {
         if stored_row != encode_row(&self.identity, bucket, offset, &entries) {
             return Err(self.corruption(row_offset, "invalid index row".into()));
         }
-        let runs = entries.chunks_exact(ENTRY_BYTES).filter_map(Run::decode).collect();
+        let runs = entries
+            .as_chunks::<ENTRY_BYTES>()
+            .0
+            .iter()
+            .filter_map(|entry| Run::decode(entry))
+            .collect();
         Ok(Bucket { file: self.identity, bucket, runs })
     }
 

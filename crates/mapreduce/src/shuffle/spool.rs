@@ -43,7 +43,7 @@ impl Spool {
         let bytes = bucket.stored_bytes();
         let storage = if self
             .free_memory
-            .fetch_update(Relaxed, Relaxed, |free| free.checked_sub(bytes))
+            .try_update(Relaxed, Relaxed, |free| free.checked_sub(bytes))
             .is_ok()
         {
             SpoolStorage::Memory(Vec::with_capacity(bytes as usize))

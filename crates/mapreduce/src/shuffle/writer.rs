@@ -228,8 +228,8 @@ impl ShuffleWriter {
         run.largest_block = run.largest_block.max(decoded);
         let mut header = [0; BLOCK_HEADER_BYTES];
         let fields = [0, stored, decoded, records, method];
-        for (target, field) in header.chunks_exact_mut(4).zip(fields) {
-            target.copy_from_slice(&field.to_le_bytes());
+        for (target, field) in header.as_chunks_mut::<4>().0.iter_mut().zip(fields) {
+            *target = field.to_le_bytes();
         }
         let mut crc = crc32c_append(self.seed, &ordinal.to_le_bytes());
         crc = crc32c_append(crc, header.get(4..).unwrap_or_default());

@@ -58,7 +58,7 @@ fn edits_are_detected_or_harmless() {
     // Each five input bytes encode an edit: an offset, a value, and whether to truncate there.
     bolero::check!().with_iterations(2_000).for_each(|edits: &[u8]| {
         let mut bytes = good.clone();
-        for edit in edits.chunks_exact(5) {
+        for edit in edits.as_chunks::<5>().0 {
             let offset = u32::from_le_bytes([edit[0], edit[1], edit[2], 0]) as usize % bytes.len();
             match edit[3] % 8 {
                 0 => bytes.truncate(offset.max(1)),

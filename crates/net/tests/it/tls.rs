@@ -181,6 +181,7 @@ async fn framed_connection_needs_the_certificate_of_a_known_node() {
     for (identity, is_node) in refused.chain([(None, false), (Some(authority.sign()), true)]) {
         let mut roots = RootCertStore::empty();
         roots.add(der(&authority.pem())).expect("valid");
+        #[expect(deprecated, reason = "see `rustls` in the workspace's Cargo.toml")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider);
         let builder = builder.with_safe_default_protocol_versions().expect("supported");

@@ -78,7 +78,7 @@ impl OutputLimits {
         if !words.len().is_multiple_of(4) {
             return Err("Wrong number of arguments in buffer limit configuration.".to_owned());
         }
-        for fields in words.chunks_exact(4) {
+        for fields in words.as_chunks::<4>().0 {
             let class = if fields[0].eq_ignore_ascii_case("replica") { "slave" } else { fields[0] };
             let index = CLASSES.iter().position(|known| known.eq_ignore_ascii_case(class));
             let index =

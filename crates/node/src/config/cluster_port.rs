@@ -31,7 +31,7 @@ impl Settings {
         bootstrap_version: ClusterVersion,
     ) -> [Option<SocketAddr>; 2] {
         let is_open = self.needs_cluster_port() && bootstrap_version >= ClusterVersion::SEVENTH;
-        let plain = Some(self.resp).filter(|_| self.resp_plain);
+        let plain = self.resp_plain.then_some(self.resp);
         [(self.resp_cluster, plain), (self.resp_cluster_tls, self.resp_tls)].map(|(port, redis)| {
             let redis = redis.filter(|_| is_open && port == ClusterPort::Default)?;
             let port = redis.port().checked_add(CLUSTER_PORT_OFFSET);

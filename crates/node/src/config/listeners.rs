@@ -54,7 +54,7 @@ impl Listeners {
             Some(address) => bind(address).await.map(Some),
             None => Ok(None),
         };
-        let resp = bind_optional(Some(settings.resp).filter(|_| settings.resp_plain)).await?;
+        let resp = bind_optional(settings.resp_plain.then_some(settings.resp)).await?;
         let resp_tls = bind_optional(settings.resp_tls).await?;
         let [plain, tls] = settings.configured_cluster_ports();
         let cluster = [bind_optional(plain).await?, bind_optional(tls).await?];

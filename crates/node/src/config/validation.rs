@@ -19,7 +19,7 @@ impl Settings {
             return None;
         }
         let is_exposed = |address: &SocketAddr| !address.ip().is_loopback();
-        let plain = Some(self.resp).filter(|_| self.resp_plain);
+        let plain = self.resp_plain.then_some(self.resp);
         // A port that requires client certificates needs no password.
         let is_open = self.client_certificates != ClientCertificates::Required;
         // A default cluster port has the host of its Redis port.

@@ -167,7 +167,7 @@ impl MemoryEngine {
 
     fn maybe_fail(&self, action: &'static str) -> Result<(), EngineError> {
         let decrement = |remaining: u32| remaining.checked_sub(1);
-        match self.injected_failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement) {
+        match self.injected_failures.try_update(Ordering::Relaxed, Ordering::Relaxed, decrement) {
             Ok(_) => {
                 let source = io::Error::other("injected");
                 Err(EngineError::Io { action, path: PathBuf::from("state"), source })

@@ -83,7 +83,7 @@ impl Frame {
 
 /// Returns the next aligned offset, from `at` on, that has a frame's magic number.
 pub(super) fn next_magic(bytes: &[u8], at: usize) -> usize {
-    let rest = bytes.get(at..).unwrap_or(&[]).chunks_exact(ALIGN);
+    let rest = bytes.get(at..).unwrap_or(&[]).as_chunks::<ALIGN>().0.iter();
     at + ALIGN * rest.take_while(|chunk| chunk[4..] != MAGIC).count()
 }
 

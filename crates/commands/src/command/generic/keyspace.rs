@@ -345,7 +345,7 @@ fn scan_reply(
     let from = from.resolve(rules);
     let (mut keys, mut next) = scan_page(state, from, count);
     // Stop at the first slot that this group does not serve. Its owner continues from the cursor.
-    let last = next.map_or(ScanPosition::LAST, |next| next).slot();
+    let last = next.unwrap_or(ScanPosition::LAST).slot();
     if let Some(end) = state.first_unserved(from.slot(), last) {
         keys.retain(|key| Slot::of(key) < end);
         next = Some(ScanPosition::start_of(end));

@@ -291,7 +291,7 @@ fn parse_set(args: &Args<'_>, is_silent: bool, command: &str) -> Result<Parsed, 
     if !args.len().is_multiple_of(2) {
         return Err(error::wrong_arity(command));
     }
-    let pairs = args[2..].chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
+    let pairs = args[2..].as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone()));
     Ok(HSet { key: args.at(1), pairs: pairs.collect(), is_silent }.into())
 }
 

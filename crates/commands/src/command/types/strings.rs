@@ -327,7 +327,8 @@ fn parse_msetex(args: &Args<'_>) -> Result<Parsed, Reply> {
     else {
         return fail(error::SYNTAX);
     };
-    let pairs = words.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+    let pairs =
+        words.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect();
     Ok(MSetEx { pairs, condition, expiry: expiry.expiry("msetex")? }.into())
 }
 
@@ -362,7 +363,7 @@ fn parse_pairs(args: &Args<'_>, command: &str) -> Result<Vec<(Bytes, Bytes)>, Re
     if args.len().is_multiple_of(2) {
         return Err(error::wrong_arity(command));
     }
-    Ok(args[1..].chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
+    Ok(args[1..].as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect())
 }
 
 fn put_all(state: &mut dyn AccessMut, pairs: &[(Bytes, Bytes)]) {

@@ -118,6 +118,7 @@ pub(super) fn exchange(address: &str, caller: &Caller, request: &str) -> String 
 fn tls_client(tls: &Tls) -> anyhow::Result<ClientConnection> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(tls.authority.as_deref().unwrap_or_default())?)?;
+    #[expect(deprecated, reason = "see `rustls` in the workspace's Cargo.toml")]
     let config = ClientConfig::builder_with_provider(ring::default_provider().into())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);

@@ -232,7 +232,7 @@ impl Response {
 }
 
 fn take(count: &AtomicU64) -> bool {
-    count.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok()
+    count.try_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok()
 }
 
 impl Shared {

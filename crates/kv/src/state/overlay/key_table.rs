@@ -118,7 +118,7 @@ impl KeyTable {
         let old = std::mem::replace(entry, new);
         self.bytes = bytes + cost as usize - old.cost();
         // An updated collection shares most of its memory with its predecessor.
-        self.discard(Some(old.row).filter(|_| !row.is_decoded()));
+        self.discard((!row.is_decoded()).then_some(old.row));
         if self.bytes > bytes.max(self.bytes_max) {
             self.evict(self.bytes_max, EVICTIONS_PER_ROW);
             if self.bytes > bytes && bytes > self.bytes_max {

@@ -28,7 +28,7 @@ fn split_partial_reply(reply: Reply) -> (Reply, Ranges) {
     };
     (
         first.clone(),
-        remaining.chunks_exact(2).map(|pair| (slot(&pair[0]), slot(&pair[1]))).collect(),
+        remaining.as_chunks::<2>().0.iter().map(|pair| (slot(&pair[0]), slot(&pair[1]))).collect(),
     )
 }
 

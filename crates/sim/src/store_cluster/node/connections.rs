@@ -25,7 +25,7 @@ pub(super) struct ClientConnection {
 impl Running {
     /// Accepts a client connection and returns its id, unless the node is draining.
     pub(in crate::store_cluster) fn connect(&mut self) -> Option<u64> {
-        let client = Some(self.new_client()).filter(|_| !self.is_draining())?;
+        let client = (!self.is_draining()).then_some(self.new_client())?;
         let id = client.connection;
         let connection = ClientConnection {
             connection: Connection::new(id, client, true, ConnectionLimits::default()),

@@ -231,9 +231,9 @@ impl Swarm {
                     completed.whole && !completed.is_unknown() && completed.error().is_some();
                 if let Some(entry) = self.bank.transfers.get_mut(&number) {
                     entry.is_refused = is_refused;
-                    entry.acknowledged_at = Some(completed.at).filter(|_| {
+                    entry.acknowledged_at =
                         matches!(completed.reply(), Some(Reply::Integer(_) | Reply::Array(_)))
-                    });
+                            .then_some(completed.at);
                 }
             }
             Some(BankCall::Read) => {
@@ -282,7 +282,7 @@ impl Bank {
 
     fn record_full_read(&mut self, parts: &[Reply], sent_at: Instant, at: Instant) -> Checked {
         let (mut ledgers, mut sum) = (Vec::new(), 0);
-        for pair in parts.chunks_exact(2) {
+        for pair in parts.as_chunks::<2>().0 {
             ledgers.push(Some(transfer_ids(&pair[0])));
             sum += pair.get(1).map(numbers_in).unwrap_or_default().iter().sum::<i64>();
         }

@@ -125,7 +125,8 @@ fn parse_set(args: &Args<'_>) -> Result<Parsed, Reply> {
         };
         condition.replace(option.ends_with(b"XX")).map_or(Ok(()), |_| Err(only_one_of(choices)))
     })?;
-    let pairs = words.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+    let pairs =
+        words.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect();
     let expiry = expiry.unwrap_or(Expiry::Clear);
     Ok(HSetEx { key: args.at(1), key_exists, fields_exist, expiry, pairs }.into())
 }

@@ -46,9 +46,10 @@ fn parse_add(args: &Args<'_>) -> Result<Parsed, Reply> {
         (false, true) => Condition::IfPresent,
         (false, false) => Condition::Always,
     };
-    let member =
-        |words: &[Bytes]| Ok((parse_point(&words[0], &words[1])?.score(), words[2].clone()));
-    let members = rest.chunks_exact(3).map(member).collect::<Result<Vec<_>, Reply>>()?;
+    let member = |[longitude, latitude, name]: &[Bytes; 3]| {
+        Ok((parse_point(longitude, latitude)?.score(), name.clone()))
+    };
+    let members = rest.as_chunks::<3>().0.iter().map(member).collect::<Result<Vec<_>, Reply>>()?;
     if members.is_empty() {
         return fail(error::SYNTAX);
     }

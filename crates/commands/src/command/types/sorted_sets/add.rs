@@ -112,11 +112,11 @@ fn parse_add(args: &Args<'_>, mut answer: ZAddAnswer) -> Result<Parsed, Reply> {
     if answer == ZAddAnswer::Score && rest.len() > 2 {
         return fail(error::INCR_PAIRS);
     }
-    let member = |pair: &[Bytes]| {
+    let member = |pair: &[Bytes; 2]| {
         let score = text::parse_f64(&pair[0]).ok_or_else(|| error::fixed(error::NOT_A_FLOAT))?;
         Ok((score, pair[1].clone()))
     };
-    let members = rest.chunks_exact(2).map(member).collect::<Result<_, Reply>>()?;
+    let members = rest.as_chunks::<2>().0.iter().map(member).collect::<Result<_, Reply>>()?;
     Ok(ZAdd { key: args.at(1), condition, change, answer, members }.into())
 }
 
@@ -156,7 +156,7 @@ impl ZAdd {
     /// Returns a member's new score, or `None` if NX, XX, GT or LT prevents the update.
     fn new_score(&self, before: Option<f64>, score: f64) -> Result<Option<f64>, Reply> {
         let Some(before) = before else {
-            return Ok(Some(score).filter(|_| self.condition != Condition::IfPresent));
+            return Ok((self.condition != Condition::IfPresent).then_some(score));
         };
         if self.condition == Condition::IfAbsent {
             return Ok(None);
@@ -170,6 +170,6 @@ impl ZAdd {
             Change::Up => score > before,
             Change::Down => score < before,
         };
-        Ok(Some(score).filter(|_| is_allowed))
+        Ok(is_allowed.then_some(score))
     }
 }

@@ -205,7 +205,8 @@ fn parse_add(args: &Args<'_>) -> Result<Parsed, Reply> {
     if id == (NewId::Given { id: Id::ZERO }) {
         return fail("ERR The ID specified in XADD must be greater than 0-0");
     }
-    let pairs = words.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+    let pairs =
+        words.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone())).collect();
     let add = XAdd { key: args.at(1), id, pairs, trim, needs_stream: options.needs_stream };
     Ok(match trim.and(options.policy).unwrap_or_default() {
         RemovalPolicy::KeepReferences => add.into(),
