@@ -31,8 +31,7 @@ pub(super) fn check(root: &Path, target: &Path) -> Result<bool> {
         .args(["build", "--examples", "--workspace", "--message-format", "json-render-diagnostics"])
         .current_dir(root)
         .output_with_timeout(BUILD_TIMEOUT)?;
-    let externs: Vec<String> =
-        libraries(&messages).iter().map(|(name, path)| format!("--extern={name}={path}")).collect();
+    let flags = library_flags(&messages);
     let unpacked = unpack(root, target)?;
     let source = unpacked.path();
     let listing = ["ls-tree", "-r", "--name-only", COMMIT];
@@ -50,8 +49,7 @@ pub(super) fn check(root: &Path, target: &Path) -> Result<bool> {
     for file in files {
         let compiles = Program::new("rustc")
             .args(["--edition=2024", "--emit=metadata", "--cap-lints=allow", &file])
-            .args([format!("-Ldependency={}", target.join("debug/deps").display())])
-            .args(&externs)
+            .args(&flags)
             .current_dir(source)
             .succeeds()?;
         println!("{COMMIT}/{file}: {}", if compiles { "compiles" } else { "DOES NOT COMPILE" });
@@ -70,10 +68,10 @@ fn rust_block(page: &str) -> Option<&str> {
     Some(page.split_once("```rust\n")?.1.split_once("\n```")?.0)
 }
 
-/// Returns each library's file from Cargo's JSON messages. A library that build scripts also use may
-/// be built twice; our crates use the copy that is only checked, or else the one with more
-/// features.
-fn libraries(messages: &str) -> BTreeMap<String, String> {
+/// Returns the `rustc` flags that supply each library in Cargo's JSON messages. A library that build
+/// scripts also use may be built twice; our crates use the copy that is only checked, or else the one
+/// with more features.
+fn library_flags(messages: &str) -> Vec<String> {
     let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     let mut messages: Vec<Value> = messages.collect();
     messages.retain(|message| {
@@ -87,8 +85,14 @@ fn libraries(messages: &str) -> BTreeMap<String, String> {
         let (name, file) = (&message["target"]["name"], &message["filenames"][0]);
         Some((name.as_str()?.to_owned(), file.as_str()?.to_owned()))
     };
-    // Later entries replace earlier ones.
-    let mut libraries = BTreeMap::new();
-    libraries.extend(messages.iter().filter_map(library));
-    libraries
+    let mut flags = Vec::new();
+    let mut by_name = BTreeMap::new();
+    for (name, file) in messages.iter().filter_map(library) {
+        // Cargo builds each crate in a directory of its own.
+        flags
+            .extend(Path::new(&file).parent().map(|dir| format!("-Ldependency={}", dir.display())));
+        by_name.insert(name, file);
+    }
+    flags.extend(by_name.iter().map(|(name, file)| format!("--extern={name}={file}")));
+    flags
 }

@@ -10,8 +10,9 @@ use kontiki_mapreduce::output::descriptor::{self, Content, Inherited};
 /// To reuse the dependencies that are already built, this uses the whole workspace's features, and
 /// hides the test's environment variables from build scripts that read them, such as ring's.
 fn build_example() -> PathBuf {
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
     let test_exe = std::env::current_exe().unwrap();
-    let profile = test_exe.parent().and_then(Path::parent).unwrap();
+    let profile = test_exe.ancestors().find(|dir| dir.parent() == Some(target)).unwrap();
     let name = match profile.file_name().and_then(|name| name.to_str()) {
         Some("debug") => "dev",
         name => name.unwrap(),
@@ -27,7 +28,7 @@ fn build_example() -> PathBuf {
     let build = build
         .args(["build", "--locked", "--workspace", "--example", "own_job"])
         .args(["--profile", name, "--target-dir"])
-        .arg(profile.parent().unwrap())
+        .arg(target)
         .output()
         .unwrap();
     assert!(build.status.success(), "{}", String::from_utf8_lossy(&build.stderr));

@@ -196,7 +196,7 @@ impl Project {
 }
 
 /// Returns the `rustc` flags that link the workspace's build of a path dependency.
-fn link_flags(dependency: &Value) -> [String; 2] {
+fn link_flags(dependency: &Value) -> Vec<String> {
     let name = dependency["name"].as_str().unwrap().replace('-', "_");
     let manifest = Path::new(dependency["path"].as_str().unwrap()).join("Cargo.toml");
     let manifest = manifest.canonicalize().expect("the dependency's path");
@@ -206,17 +206,19 @@ fn link_flags(dependency: &Value) -> [String; 2] {
         .current_dir(&workspace())
         .output_with_timeout(BUILD_TIMEOUT)
         .unwrap();
-    let artifact = messages
+    let artifacts: Vec<Value> = messages
         .lines()
         .filter_map(|line| serde_json::from_str::<Value>(line).ok())
-        .find(|it| it["reason"] == "compiler-artifact" && it["target"]["name"] == name)
-        .expect("the dependency's library");
-    assert_eq!(artifact["manifest_path"].as_str(), manifest.to_str());
-    let library = Path::new(artifact["filenames"][0].as_str().unwrap());
-    [
-        format!("--extern={name}={}", library.display()),
-        format!("-Ldependency={}", library.parent().unwrap().display()),
-    ]
+        .filter(|it| it["reason"] == "compiler-artifact")
+        .collect();
+    let file = |artifact: &Value| PathBuf::from(artifact["filenames"][0].as_str().unwrap());
+    let library = artifacts.iter().find(|it| it["target"]["name"] == name);
+    let library = library.expect("the dependency's library");
+    assert_eq!(library["manifest_path"].as_str(), manifest.to_str());
+    // Cargo builds each crate in a directory of its own.
+    let search = |it| format!("-Ldependency={}", file(it).parent().unwrap().display());
+    let link = format!("--extern={name}={}", file(library).display());
+    artifacts.iter().map(search).chain([link]).collect()
 }
 
 /// Returns Cargo without the test's package variables, which would rerun build scripts that read
