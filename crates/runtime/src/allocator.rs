@@ -7,7 +7,9 @@ use std::{io, thread};
 
 use kontiki_bench::allocations::Counting;
 use mimalloc::MiMalloc;
-use mimalloc::sys::mi_option_purge_delay;
+use mimalloc::sys::{
+    mi_option_arena_purge_immediate_size, mi_option_purge_delay, mi_option_remap_threshold,
+};
 
 /// The global allocator. It counts allocations while `bench raft` enables counting.
 #[global_allocator]
@@ -37,8 +39,16 @@ pub fn release_memory_in_background() -> io::Result<()> {
             purge();
         }
     })?;
-    set_purge_delay(FALLBACK_PURGE_DELAY_MS);
+    defer_purges(FALLBACK_PURGE_DELAY_MS);
     Ok(())
+}
+
+/// Keeps freed memory for `milliseconds`, whatever its size.
+fn defer_purges(milliseconds: c_long) {
+    set_purge_delay(milliseconds);
+    // By default, the thread that frees a block of 32 MiB purges it, or unmaps it if it has grown.
+    mimalloc::option_set(mi_option_arena_purge_immediate_size, c_long::from(i32::MAX));
+    mimalloc::option_set(mi_option_remap_threshold, 0);
 }
 
 /// Returns the pages that any thread has freed to the system.
@@ -64,11 +74,15 @@ mod tests {
 
     #[test]
     fn another_thread_releases_freed_memory() {
-        set_purge_delay(3_600_000);
-        let before = resident_kib();
-        drop(black_box(vec![1_u8; 64 << 20]));
-        assert!(resident_kib() > before + (48 << 10));
-        thread::spawn(purge).join().unwrap();
-        assert!(resident_kib() < before + (16 << 10));
+        defer_purges(3_600_000);
+        for initial_size in [64 << 20, 1 << 20] {
+            let before = resident_kib();
+            let mut block = black_box(vec![1_u8; initial_size]);
+            block.resize(64 << 20, 1);
+            drop(black_box(block));
+            assert!(resident_kib() > before + (48 << 10));
+            thread::spawn(purge).join().unwrap();
+            assert!(resident_kib() < before + (16 << 10));
+        }
     }
 }
