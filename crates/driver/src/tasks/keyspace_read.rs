@@ -8,7 +8,7 @@
 //! The first attempt logs nothing. If it loses to a write, the next ones run under a snapshot barrier.
 //! That only makes the versions agree, so it may lapse or fail without harm.
 //!
-//! The calls that arrive during a batch form the next one, and the node waits between its barriers. So
+//! The calls that wait for a barrier share it, and the node waits between its barriers. So
 //! neither the number of callers nor their rate decides how long writers are paused.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -114,33 +114,32 @@ impl KeyspaceReads {
         if self.batch.is_none() && !self.waiting.is_empty() {
             self.start_batch(context);
         }
-        if let Some(QueryBatch { attempt, .. }) = &mut self.batch
-            && attempt.phase == AttemptPhase::Cooldown
+        if let Some(batch) = &mut self.batch
+            && batch.attempt.phase == AttemptPhase::Cooldown
         {
             if context.now < self.barrier.next_at {
                 return self.barrier.next_at;
             }
-            attempt.phase = AttemptPhase::Locking;
-            attempt.pending.extend(self.barrier.acquire(context).map(|ticket| (ticket, None)));
+            // The attempt has read nothing yet, so later calls need not wait for another barrier. After
+            // more failures, they would inherit too few attempts.
+            if batch.failures == 1 {
+                batch.take_calls(&mut self.waiting);
+            }
+            batch.attempt.phase = AttemptPhase::Locking;
+            batch
+                .attempt
+                .pending
+                .extend(self.barrier.acquire(context).map(|ticket| (ticket, None)));
             self.advance(context);
         }
         self.barrier.release_at()
     }
 
     fn start_batch(&mut self, context: &mut Context) {
-        let (mut queries, mut scans) = (Vec::<(KeyspaceQuery, Vec<Caller>)>::new(), 0);
-        for (caller, query) in std::mem::take(&mut self.waiting) {
-            scans += usize::from(query.is_scan());
-            if query.is_scan() && scans > SCANS_MAX {
-                self.waiting.push_back((caller, query));
-            } else if let Some((_, callers)) = queries.iter_mut().find(|(it, _)| *it == query) {
-                callers.push(caller);
-            } else {
-                queries.push((query, vec![caller]));
-            }
-        }
         let (deadline, attempt) = (context.now + self.request_timeout, Attempt::default());
-        let batch = self.batch.insert(QueryBatch { queries, deadline, failures: 0, attempt });
+        let batch =
+            self.batch.insert(QueryBatch { queries: Vec::new(), deadline, failures: 0, attempt });
+        batch.take_calls(&mut self.waiting);
         batch.request_versions(context);
     }
 
@@ -210,6 +209,23 @@ impl KeyspaceReads {
 }
 
 impl QueryBatch {
+    /// Adds the waiting calls, except for the scans that exceed the limit.
+    fn take_calls(&mut self, waiting: &mut VecDeque<(Caller, KeyspaceQuery)>) {
+        let scans = self.queries.iter().filter(|(query, _)| query.is_scan());
+        let mut scans: usize = scans.map(|(_, callers)| callers.len()).sum();
+        for (caller, query) in std::mem::take(waiting) {
+            scans += usize::from(query.is_scan());
+            if query.is_scan() && scans > SCANS_MAX {
+                waiting.push_back((caller, query));
+            } else if let Some((_, callers)) = self.queries.iter_mut().find(|(it, _)| *it == query)
+            {
+                callers.push(caller);
+            } else {
+                self.queries.push((query, vec![caller]));
+            }
+        }
+    }
+
     fn request_versions(&mut self, context: &mut Context) {
         self.attempt.phase = AttemptPhase::Versions;
         for slots in context.routing.slots_by_owner().into_values() {
