@@ -12,7 +12,7 @@ separately, in a fixed sequence on one thread. The limits are for x86-64.
 With --aged, the store first gets renewed and cancelled deadlines, further databases and deleted
 data. The limits are then a quarter higher.
 
-Needs: cargo build --release; valgrind, cc and redis-benchmark in PATH.
+Needs: cargo build --release; valgrind, cc, nm and redis-benchmark in PATH.
 """
 
 import re
@@ -106,9 +106,17 @@ CALLGRIND = ["valgrind", "-q", "--tool=callgrind", "--compress-strings=no"]
 CALLGRIND += [*(f"--toggle-collect={name}" for name in UNCOUNTED), "--collect-atstart=yes"]
 
 # The entry points of background work, as patterns for the ends of their names.
-WRITE_BACK = r"Machine<S>>::commit_at"
+WRITE_BACK = r"Machine<.*LsmStore>>::commit_at"
 STORAGE_THREADS = r"engine::Persist>::(?:persist|check_space|compact)"
-HOUSEKEEPING = r"stage_request::StageRequest::execute"
+HOUSEKEEPING = r"stage_request::StageRequest>::execute::<[^{}\n]*>"
+
+
+def check_symbols(run: Run) -> None:
+    """Fails if a function to leave out has another name, since its work would then count."""
+    symbols = output("nm", "--demangle", run.kontiki)
+    for function in (*UNCOUNTED, WRITE_BACK, STORAGE_THREADS, HOUSEKEEPING):
+        if not re.search(f"{function}$", symbols, re.MULTILINE):
+            raise SystemExit(f"error: the binary has no function that matches `{function}`")
 
 
 def calls_to(function: str, profile: str) -> tuple[int, int]:
@@ -241,7 +249,8 @@ def main() -> None:
     parser.set_defaults(rounds=1)
     parser.add_argument("--aged", action="store_true", help="count on an aged store")
     exceeded = []
-    with runner.start(parser, "valgrind", "vgdb", "cc", "redis-benchmark") as run:
+    with runner.start(parser, "valgrind", "vgdb", "cc", "nm", "redis-benchmark") as run:
+        check_symbols(run)
         print("| instructions per command | counted | limit |\n|---|---:|---:|")
         for nodes, limits in LIMITS.items():
             workloads = [*limits, *(ON_THE_CLUSTER_PORT if nodes == 1 else ())]
