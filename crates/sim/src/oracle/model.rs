@@ -5,7 +5,8 @@
 //!
 //! The machine's clock stands still just before the episode's deadline. An operation runs either
 //! before or after that deadline, and sees all its keys at that one time. Once an operation has
-//! seen a key after the deadline, so must all later ones.
+//! seen a key after the deadline, so must all later ones. An operation on several keys binds only
+//! those that it changes or finds expired, since it need not advance the clocks of the others' groups.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -117,6 +118,11 @@ impl ModelState {
         values.filter_map(|(row, value)| Some(RowValue { row, digest: value.as_ref()?.digest }))
     }
 
+    fn changed_keys(&self, before: &Self) -> KeySet {
+        let changed = (0..ROWS).filter(|&row| self.values[row] != before.values[row]);
+        changed.fold(0, |keys, row| keys | 1 << (row % KEYS))
+    }
+
     fn notify_watchers(&mut self, row: usize) {
         for (_, watch) in self.watches.values_mut().filter(|(key, _)| *key == row) {
             *watch = Watch::Modified;
@@ -137,16 +143,16 @@ impl<'a> Model<'a> {
         Self { history, machine: SerialMachine::new(now), loaded: Default::default() }
     }
 
-    /// Executes operation `id` in `state`, before the deadline or after it. Returns its outcome and
+    /// Executes operation `id` in a state, before the deadline or after it. Returns its outcome and
     /// the next state, or `None` if the deadline has already passed for one of its keys.
     pub(super) fn step(
         &mut self,
-        state: &ModelState,
+        before: &ModelState,
         id: usize,
         is_late: bool,
     ) -> Option<(Outcome, ModelState)> {
         let operation = &self.history.operations[id];
-        let mut state = state.clone();
+        let mut state = before.clone();
         if is_late {
             self.expire(&mut state, operation.keys);
         } else if state.is_past_deadline(operation.keys) {
@@ -160,12 +166,16 @@ impl<'a> Model<'a> {
             Action::Run(_) if self.aborts(&mut state, operation) => Outcome::Aborted,
             Action::Run(unit) => self.run(&mut state, unit, operation.database, is_late),
         };
+        if is_late {
+            let is_single = operation.keys.is_power_of_two();
+            state.past_deadline |=
+                if is_single { operation.keys } else { state.changed_keys(before) };
+        }
         Some((outcome, state))
     }
 
     fn expire(&self, state: &mut ModelState, keys: KeySet) {
         let deadline = self.history.deadline.map(|deadline| deadline.0.cast_signed());
-        state.past_deadline |= keys;
         for row in (0..ROWS).filter(|row| keys & 1 << (row % KEYS) != 0) {
             if state.values[row].take_if(|value| value.expires_at == deadline).is_some() {
                 state.notify_watchers(row);
