@@ -4,8 +4,7 @@
 //!   than the log, which replays the difference after a restart.
 //! - [`verify`]: offline verification of a whole data directory.
 //!
-//! The crate also re-exports the modules of `kontiki-wal`: [`log`], [`snapshot`], [`recovery`],
-//! [`directory`], [`reserve`] and [`disk`].
+//! The log, the snapshot files and the data directory are in [`kontiki_wal`].
 //!
 //! # Durability order
 //! - A state is durable up to its *persisted* position, and the log is compacted only up to there.
