@@ -342,42 +342,67 @@ impl DeadEnd {
 #[cfg(test)]
 mod tests {
     use kontiki_resp::Reply;
-    use kontiki_types::Instant;
+    use kontiki_types::{Instant, LogTime};
 
     use super::super::keyspace::Keyspace;
     use super::super::program::Unit;
     use super::*;
 
-    /// Returns two concurrent writes of a key, many of another, and a read that gets `value`.
-    fn history_with_late_read(value: &'static str) -> History {
-        let keyspace = Keyspace::new(&mut Random::new(1));
-        let operation = |invoked, words: &[&str], reply| {
-            let command = Command::new(words);
-            Operation {
-                client: 0,
-                database: 0,
-                keys: command.footprint(&keyspace),
-                action: Action::Run(Unit::plain(command)),
-                outcome: Outcome::Replies(vec![reply]),
-                invoked: Instant(invoked),
-                returned: Instant(invoked + 1),
-                predecessors: Vec::new(),
-                is_blocked_attempt: false,
-            }
-        };
-        let set = |at, key, value| operation(at, &["SET", key, value], Reply::Simple("OK".into()));
-        let (key, other) = (&*keyspace.strings()[0], &*keyspace.strings()[1]);
-        let mut operations = vec![set(0, key, "first"), set(0, key, "second")];
-        operations.extend(vec![set(10, other, "1"); 12]);
-        operations.push(operation(20, &["GET", key], Reply::Bulk(value.into())));
+    fn keyspace() -> Keyspace {
+        Keyspace::new(&mut Random::new(1))
+    }
+
+    fn operation(invoked: u64, words: &[&str], reply: Reply) -> Operation {
+        let command = Command::new(words);
+        Operation {
+            client: 0,
+            database: 0,
+            keys: command.footprint(&keyspace()),
+            action: Action::Run(Unit::plain(command)),
+            outcome: Outcome::Replies(vec![reply]),
+            invoked: Instant(invoked),
+            returned: Instant(invoked + 1),
+            predecessors: Vec::new(),
+            is_blocked_attempt: false,
+        }
+    }
+
+    fn history(operations: Vec<Operation>, deadline: Option<LogTime>) -> History {
         History {
-            keyspace,
-            deadline: None,
+            keyspace: keyspace(),
+            deadline,
             expected_expiry: Instant::MAX,
             operations,
             may_be_sharded: false,
             is_ordered_per_slot: false,
         }
+    }
+
+    /// Returns two concurrent writes of a key, many of another, and a read that gets `value`.
+    fn history_with_late_read(value: &'static str) -> History {
+        let keyspace = keyspace();
+        let set = |at, key, value| operation(at, &["SET", key, value], Reply::Simple("OK".into()));
+        let (key, other) = (&*keyspace.strings()[0], &*keyspace.strings()[1]);
+        let mut operations = vec![set(0, key, "first"), set(0, key, "second")];
+        operations.extend(vec![set(10, other, "1"); 12]);
+        operations.push(operation(20, &["GET", key], Reply::Bulk(value.into())));
+        history(operations, None)
+    }
+
+    #[test]
+    fn expiry_binds_only_the_keys_that_were_seen_to_expire() {
+        let keyspace = keyspace();
+        let [a, b, absent] = [0, 1, 2].map(|nth| &*keyspace.strings()[nth]);
+        let set =
+            |at, key| operation(at, &["SET", key, "1", "PXAT", "9000"], Reply::Simple("OK".into()));
+        let count = |at, one, other, n| operation(at, &["EXISTS", one, other], Reply::Integer(n));
+        let is_valid = |late, last| {
+            let operations = vec![set(0, a), set(10, b), count(20, a, b, 2), late, last];
+            check(&history(operations, Some(LogTime(9000)))).is_ok()
+        };
+        assert!(is_valid(count(30, a, absent, 0), count(40, absent, b, 1)));
+        assert!(!is_valid(count(30, a, absent, 0), count(40, a, b, 1)));
+        assert!(!is_valid(count(30, a, b, 0), count(40, absent, b, 1)));
     }
 
     #[test]
