@@ -2,10 +2,10 @@
 //!
 //! Every replica of a Raft group applies the same committed log entries to a [`Machine`], and
 //! arrives at the same state and the same replies. The crate uses no I/O, clocks, threads or
-//! randomness. Rows are kept in a [`Store`] supplied by the driver.
+//! randomness. Rows are kept in a [`Store`](kontiki_values::Store) supplied by the driver.
 //!
-//! An entry's payload is a [`Proposal`]: the leader's timestamp and a body, typically a
-//! [tick](Body::Tick) or a [write](WriteRequest). A write is a
+//! An entry's payload is a [`Proposal`](kontiki_commands::Proposal): the leader's timestamp and a body, typically a
+//! [tick](kontiki_commands::Body::Tick) or a [write](kontiki_commands::WriteRequest). A write is a
 //! [command](kontiki_commands::command::Write) plus the metadata that makes it execute exactly once
 //! (client id, sequence number, low-water mark, deadline) and in order (its predecessor). Applying
 //! an entry advances *log time*, expires keys, and yields an [`Outcome`] for each write. Queries

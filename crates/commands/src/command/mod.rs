@@ -314,7 +314,7 @@ pub enum Read {
         /// The read.
         read: Box<Read>,
     },
-    /// A query for the unresolved cross-group transactions ([`Unresolved`](crate::Unresolved)). It
+    /// A query for the unresolved cross-group transactions. It
     /// is exempt from the ownership check.
     Unresolved {},
     /// A query for the unfinished transactions ([`InDoubt`](txn::protocol::InDoubt)). It is exempt

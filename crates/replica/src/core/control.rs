@@ -140,7 +140,7 @@ impl Core {
     }
 
     /// Enables the roster and the detection of stale copies. Call it once the directory's replicas
-    /// are open, and before any other input. `saved` is from the last [`MembershipEvent::Save`]. If
+    /// are open, and before any other input. `saved` is from the last `Save` event. If
     /// it is missing or corrupt, the peers supply its content again.
     pub fn enable_membership(&mut self, tokens: BootTokens, saved: &[u8]) {
         self.with_control(|control, context| control.enable_membership(tokens, saved, context));

@@ -21,7 +21,7 @@ impl Core {
         });
     }
 
-    /// Completes an [`Effect::Speculate`](crate::Effect::Rehearse) with the result of
+    /// Completes an [`Effect::Speculate`](crate::Effect::Speculate) with the result of
     /// [`kontiki_commands::execute_batch`]. If the batch takes effect, `trace` is emitted as
     /// [`Effect::Traced`](crate::Effect::Traced).
     pub fn batch_executed(

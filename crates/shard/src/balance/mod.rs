@@ -50,7 +50,7 @@ struct Account {
 }
 
 /// Plans the migrations that balance `configuration` once the active ones finish. Returns parts for
-/// [`Op::Plan`](crate::Op::Plan), not yet [split into batches](cut()). Unowned slots are
+/// [`Op::Plan`](crate::Op::Plan), not yet split into batches. Unowned slots are
 /// distributed like those of a departing group. The plan is empty if the slots are balanced or no
 /// group remains.
 pub fn plan<'a>(

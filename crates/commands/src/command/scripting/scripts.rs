@@ -160,7 +160,7 @@ command! {
         /// The client's selected database, which the keys refer to.
         database: u8,
         /// The encoded ACL user, or `None` for full permissions. See
-        /// [`users::by`](crate::command::server::users::by).
+        /// [`attach_user`](crate::command::users::attach_user).
         user: Option<Bytes>,
     }
 }

@@ -180,7 +180,7 @@ command! {
         /// library is looked up where the call executes, which is correct in an unsharded store.
         library: Option<Bytes>,
         /// The encoded ACL user, or `None` for full permissions. See
-        /// [`users::by`](crate::command::users::by).
+        /// [`attach_user`](crate::command::users::attach_user).
         user: Option<Bytes>,
     }
 }
