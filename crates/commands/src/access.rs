@@ -20,6 +20,20 @@ pub struct Record<V = Value> {
     pub version: u64,
 }
 
+impl Record {
+    /// Returns whether the key has not expired at `now`, and has a field left if it is a hash.
+    pub(crate) fn is_live(&self, now: LogTime) -> bool {
+        self.expires.is_none_or(|expires| expires > now)
+            && !self.value.field_expiry().are_all_expired(now)
+    }
+
+    /// Returns the first time after `now` at which the key or one of its fields expires.
+    pub(crate) fn next_expiry(&self, now: LogTime) -> Option<LogTime> {
+        let own = self.expires.filter(|expires| *expires > now);
+        own.into_iter().chain(self.value.next_field_deadline(now)).min()
+    }
+}
+
 /// The statistics that a lookup updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lookup {

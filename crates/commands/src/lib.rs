@@ -13,6 +13,7 @@ pub mod notifications;
 pub mod proposal;
 pub mod sha1;
 pub mod speculation;
+pub mod split;
 pub mod write_request;
 
 pub use access::{Access, AccessMut, Lookup, Record};

@@ -355,6 +355,9 @@ impl<S: Store> Machine<S> {
         if let Some(run) = inner.data() {
             return self.query_run(run, since, clock);
         }
+        if let Some(dry_run) = read.data() {
+            return self.vote(dry_run).map(QueryAnswer::Reply);
+        }
         // At log time, no key is due, so the read never waits for a tick.
         let clock = if read.allows_stale() { self.log_time() } else { clock };
         match self.admit_read(read, clock) {

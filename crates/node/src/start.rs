@@ -17,7 +17,7 @@ use kontiki_raft::{Config, StorageSpace};
 use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{GroupConfig, MigratorLimits};
 use kontiki_routing::{NodeInfo, Readiness};
-use kontiki_session::Port;
+use kontiki_session::{CrossSlot, Port};
 use kontiki_storage::engine::GroupStore;
 use kontiki_types::{ClusterVersion, CollectBTree, GroupMap, Incarnation, Member, NodeId};
 use kontiki_wal::directory::{Directory, Expected, Format};
@@ -350,6 +350,7 @@ impl Node {
         let group = GroupConfig {
             alive_interval: settings.raft.election_timeout / 3,
             silent_after: settings.raft.election_timeout,
+            may_span: settings.cross_slot == CrossSlot::Allow,
             ..settings.group.clone()
         };
         let driver_settings = DriverSettings {

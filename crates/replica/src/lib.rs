@@ -56,4 +56,4 @@ pub use peer::{
     Published, Refusal, large_reply_bytes,
 };
 pub use record::{Disagreement, EffectiveSettings, GossipedSettings};
-pub use txn::messages::{LockMessage, LockMessageKind};
+pub use txn::messages::{Grant, LockMessage, LockMessageKind};

@@ -9,11 +9,6 @@ pub enum Coordination {
     LowestGroup,
     /// A group that the gateway leads, which spreads the work over the nodes.
     Gateway,
-    /// Like `LowestGroup`, except that short runs are split by group and need no coordinator.
-    SplitRuns,
-}
-
-impl Coordination {
-    /// The most pieces into which `SplitRuns` splits a run. Each takes a consensus round.
-    pub const PIECES_MAX: usize = 64;
+    /// The owner of the first slot, so that all writes to hot keys share batches.
+    FirstGroup,
 }

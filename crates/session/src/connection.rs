@@ -52,7 +52,7 @@ use operation::request_ids::RequestIds;
 use operation::{Operation, OperationContext};
 use pause::PauseState;
 use peer_calls::{Broadcast, SubscriptionBarrier};
-use plan::RequestPlanner;
+use plan::{PreferredCoordinator, RequestPlanner};
 use pubsub::quota::NameQuota;
 use pubsub::subscriber::Subscriber;
 use pubsub::tracking::ClientTracking;
@@ -416,8 +416,11 @@ impl Connection {
             node: routing.is_sharded().then(|| self.cluster.visible_node(host)).flatten(),
             entry_bytes: self.limits.entry_bytes,
             reply_bytes: self.queue.reply_bytes_max(),
-            coordinator: (coordination == Some(Coordination::Gateway)).then(|| host.node_id()),
-            splits_runs: coordination == Some(Coordination::SplitRuns),
+            coordinator: match coordination {
+                Some(Coordination::Gateway) => Some(PreferredCoordinator::LedBy(host.node_id())),
+                Some(Coordination::FirstGroup) => Some(PreferredCoordinator::FirstGroup),
+                _ => None,
+            },
         }
     }
 

@@ -258,6 +258,21 @@ injected_bugs! {
         "The coordinator commits if any participant has voted to.";
     WaitingReadPassesLock "waiting-read-passes-lock"
         "A read that has waited once ignores the lock that it was waiting for.";
+    // Try-locks, and execution at the participants.
+    TryLockWaits "try-lock-waits"
+        "A try-lock waits for the keys that are held, although it holds others in other groups.";
+    TryLockOvertakes "try-lock-overtakes"
+        "A try-lock is granted keys that an earlier request waits for.";
+    CutKeepsSuffix "cut-keeps-suffix"
+        "A run skips its command with a refused key, and executes the later ones.";
+    DeclineUnlogged "decline-unlogged"
+        "A coordinator declines a run without logging the empty prefix.";
+    GrantReplacesCheck "grant-replaces-check"
+        "A prepare after a try-lock does not check that its keys are unlocked.";
+    VoteBeforePrepare "vote-before-prepare"
+        "A participant computes its replies before it has applied its prepare.";
+    VoteOutlivesExpiry "vote-outlives-expiry"
+        "A batch commits although a group's log time has reached an expiry that it saw in the future.";
     // The hand-overs between a node's threads.
     InlineOvertakes "inline-overtakes"
         "Inline results overtake those of the apply thread, and a coordinator takes a missing result for an abort.";
@@ -371,6 +386,11 @@ impl InjectedBug {
     /// Returns whether the bug shows only in combinations of commands, which the oracle generates.
     pub const fn affects_serializability(self) -> bool {
         self as u8 >= Self::SlotsUncounted as u8 && self as u8 <= Self::WaitingReadPassesLock as u8
+    }
+
+    /// Returns whether the bug is in try-locks, or in the execution at the participants.
+    pub const fn affects_split_requests(self) -> bool {
+        self as u8 >= Self::TryLockWaits as u8 && self as u8 <= Self::VoteOutlivesExpiry as u8
     }
 
     /// Returns whether the bug is in a hand-over between a node's threads.

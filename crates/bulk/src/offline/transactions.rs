@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kontiki_commands::command::txn::encoding::decode_field;
 use kontiki_commands::command::txn::locks::LockSet;
-use kontiki_commands::command::txn::protocol::{Control, InDoubt, Step};
+use kontiki_commands::command::txn::protocol::{Control, InDoubt, Part, Payload, Step};
 use kontiki_commands::command::{Read, Write};
 use kontiki_commands::{Body, Proposal, TxnId};
 use kontiki_kv::QueryAnswer;
@@ -138,8 +138,9 @@ impl LoggedSteps {
             match write {
                 Write::Txn { step } => match *step {
                     Step::Stage { .. } => {}
-                    Step::Prepare { txn, locks, .. } => {
-                        drop(self.locks.insert((id, txn.id), locks))
+                    Step::Prepare { txn, locks, part, .. }
+                    | Step::Execute { txn, locks, part, .. } => {
+                        drop(self.locks.insert((id, txn.id), with_names(locks, &part)))
                     }
                     Step::Resolve { id: txn, is_committed } => {
                         self.locks.remove(&(id, txn));
@@ -154,6 +155,17 @@ impl LoggedSteps {
             }
         }
     }
+}
+
+/// Replaces hashed locks by the keys that the part names, unless it is staged.
+fn with_names(locks: LockSet, part: &Payload) -> LockSet {
+    let is_readable = matches!(locks, LockSet::Hashes(_)) && part.staged == 0;
+    let Some(Ok(Part { writes, .. })) = is_readable.then(|| decode_field(&part.tail)) else {
+        return locks;
+    };
+    let mut keys = LockSet::default();
+    writes.iter().for_each(|(_, write)| write.each_key(&mut |key| keys.insert(key)));
+    keys
 }
 
 fn list_keys<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> String {

@@ -14,7 +14,7 @@ use crate::budget::Budget;
 use crate::command::generic::dump::LargeRestore;
 use crate::command::run::WriteRun;
 use crate::command::scripting::scripts;
-use crate::command::txn::protocol::Commit;
+use crate::command::txn::protocol::{Commit, Step, TxnId};
 use crate::command::txn::staged_write::StagedWrite;
 use crate::command::{LARGE, Write};
 use crate::proposal::consistency_check::Check;
@@ -348,6 +348,18 @@ impl Proposal {
     /// Returns whether an encoded proposal is a [`Write::Txn`].
     pub fn is_txn_step(encoded: &[u8]) -> bool {
         encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(Write::is_txn_step)
+    }
+
+    /// Returns the transaction of an encoded proposal that is a [`Step::Execute`].
+    #[inline]
+    pub fn executed_txn(encoded: &Bytes) -> Option<TxnId> {
+        if encoded.get(1) != Some(&WRITE) || !Write::is_execute_step(encoded.get(COMMAND..)?) {
+            return None;
+        }
+        let Write::Txn { step } = Write::decode(&encoded.slice(COMMAND..)).ok()? else {
+            return None;
+        };
+        if let Step::Execute { txn, .. } = *step { Some(txn.id) } else { None }
     }
 
     /// Returns whether an encoded proposal can only shrink the state: it deletes keys, or advances

@@ -429,8 +429,7 @@ impl Speculation<'_> {
     /// Returns whether a record has not expired at the execution's timestamp. If so, the batch must
     /// commit before it or one of its fields does.
     pub(super) fn is_live(&self, record: &Record) -> bool {
-        let is_live = record.expires.is_none_or(|expires| expires > self.now)
-            && !record.value.field_expiry().are_all_expired(self.now);
+        let is_live = record.is_live(self.now);
         if is_live && let Some(expires) = self.next_expiry(record) {
             let valid_until = &self.source.valid_until;
             valid_until.set(Some(valid_until.get().map_or(expires, |until| until.min(expires))));
@@ -440,8 +439,7 @@ impl Speculation<'_> {
 
     /// Returns the first time after the execution's timestamp at which a key or its fields expire.
     pub(super) fn next_expiry(&self, record: &Record) -> Option<LogTime> {
-        let own = record.expires.filter(|expires| *expires > self.now);
-        own.into_iter().chain(record.value.next_field_deadline(self.now)).min()
+        record.next_expiry(self.now)
     }
 
     /// Returns the live record of a key, including uncommitted changes. Reads no pages.

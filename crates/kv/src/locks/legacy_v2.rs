@@ -85,6 +85,7 @@ impl TxnTable {
         match locks {
             _ if self.by_key.is_empty() || locks.is_empty() => false,
             LockSet::Keys(keys) => self.first_locked(keys).is_some(),
+            LockSet::Hashes(_) => self.by_key.keys().any(|key| locks.contains(key)),
             LockSet::Group => true,
         }
     }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_commands::command::sort::{Sort, SortStore, Sorting};
 use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
-use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::locks::{LockKey, LockSet};
 use kontiki_commands::command::txn::protocol::{CommitRecord, InDoubt, Part, Payload, Txn, TxnId};
 use kontiki_commands::command::{Parsed, Read, Write};
 use kontiki_types::codec::fields;
@@ -182,7 +182,8 @@ impl PreparedTable {
 
     /// Returns the transaction that has locked `key`, if any.
     pub(crate) fn holder(&self, key: &[u8]) -> Option<&Prepared> {
-        self.all().find(|prepared| prepared.locks.contains(key))
+        let key = LockKey::new(key);
+        self.all().find(|prepared| key.is_in(&prepared.locks))
     }
 
     /// Returns whether any of `locks` is held.
@@ -198,10 +199,8 @@ impl PreparedTable {
     }
 
     fn has_lock_in(&self, predicate: impl Fn(Slot) -> bool) -> bool {
-        self.all().any(|prepared| match &prepared.locks {
-            LockSet::Keys(keys) => keys.iter().any(|key| predicate(Slot::of(key))),
-            LockSet::Group => true,
-        })
+        let has_lock = |slots: Vec<Slot>| slots.into_iter().any(&predicate);
+        self.all().any(|prepared| prepared.locks.slots().is_none_or(has_lock))
     }
 
     pub(crate) fn is_committed(&self, id: TxnId) -> bool {

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_commands::Access as _;
 use kontiki_commands::command::Write;
-use kontiki_commands::command::txn::encoding::decode_field;
+use kontiki_commands::command::txn::encoding::{decode_field, encode_field};
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Part, Payload, Reads, Step, Txn, TxnId};
+use kontiki_commands::command::txn::vote::{DryRun, Vote};
+use kontiki_commands::split::dry_run;
 use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_values::position::ScanPosition;
@@ -19,6 +21,7 @@ use super::Machine;
 use crate::MachineError;
 use crate::expiry::{first_expiry, has_live_expiry};
 use crate::locks::prepared::Prepared;
+use crate::query::QueryView;
 
 impl<S: Store> Machine<S> {
     /// Executes a step. Replies OK, or nil for a vote to abort.
@@ -37,7 +40,7 @@ impl<S: Store> Machine<S> {
                 self.state.locks.changes += 1;
                 self.state.locks.prepared.stage(txn, number, chunk, &mut self.overlay);
             }
-            Step::Prepare { txn, locks, part, .. } => {
+            Step::Prepare { txn, locks, part, .. } | Step::Execute { txn, locks, part, .. } => {
                 if !self.prepare(txn, locks, part)? {
                     self.state.locks.counts.conflicts += 1;
                     return Ok(Reply::Nil);
@@ -59,7 +62,10 @@ impl<S: Store> Machine<S> {
         {
             self.report_contradiction(txn.id, "second, different prepare");
         }
-        if !self.state.locks.may_prepare(&locks) {
+        // Even a granted try-lock proves nothing here: a new leader does not know of it.
+        let is_granted =
+            injected(InjectedBug::GrantReplacesCheck) && matches!(locks, LockSet::Hashes(_));
+        if !self.state.locks.may_prepare(&locks) && !is_granted {
             return Ok(false);
         }
         // An abort may have overtaken the prepare, and deleted its chunks.
@@ -83,6 +89,22 @@ impl<S: Store> Machine<S> {
             }
         }
         Ok(is_valid)
+    }
+
+    /// Executes a part on an overlay, and returns the reply to a [`DryRun`].
+    pub(super) fn vote(&self, DryRun { id, own_part }: &DryRun) -> Result<Reply, MachineError> {
+        let (part, log_time) = match (own_part, self.state.locks.prepared.get(*id)) {
+            (Some(part), _) => (decode_field(part).ok().map(Arc::new), self.log_time()),
+            (None, Some(held)) => (self.load_part(*id, &held.part)?, held.since),
+            (None, None) => return Ok(Reply::Nil),
+        };
+        let Some(part) = part else { return Ok(Reply::Nil) };
+        // The replay will see the keys that have expired since the part's timestamp, unless they are deleted.
+        let view = QueryView { expired_by: part.now, ..self.view(part.now) };
+        let vote = dry_run(&part, &view, own_part.is_some());
+        view.error.take().or_else(|| self.page_failure()).map_or(Ok(()), Err)?;
+        Ok(vote
+            .map_or(DryRun::DECLINED, |vote| Reply::Bulk(encode_field(&Vote { log_time, ..vote }))))
     }
 
     /// Applies or drops a transaction's prepared writes, and releases its locks.
@@ -216,7 +238,9 @@ impl<S: Store> Machine<S> {
     /// Returns the writes that a step executes, or `None` if they are certain to take long.
     pub(super) fn writes_of_step(&self, step: &Step) -> Option<Vec<Write>> {
         let (id, payload) = match step {
-            Step::Prepare { part, .. } if part.staged > 0 => return None,
+            Step::Prepare { part, .. } | Step::Execute { part, .. } if part.staged > 0 => {
+                return None;
+            }
             Step::Resolve { id, is_committed: true } => match self.state.locks.prepared.get(*id) {
                 Some(held) => (*id, &held.part),
                 None => return Some(Vec::new()),

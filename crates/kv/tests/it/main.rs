@@ -23,6 +23,7 @@ mod register;
 mod replay;
 mod runs;
 mod speculation;
+mod split;
 mod staged_load;
 mod staged_write;
 mod storage;

@@ -91,7 +91,7 @@ pub(crate) struct PublishedState {
 }
 
 const COORDINATIONS: [Coordination; 3] =
-    [Coordination::LowestGroup, Coordination::Gateway, Coordination::SplitRuns];
+    [Coordination::LowestGroup, Coordination::Gateway, Coordination::FirstGroup];
 
 impl PublishedState {
     pub(crate) fn auto_groups(&self) -> Option<AutoGroups> {

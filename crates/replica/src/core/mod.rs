@@ -474,7 +474,6 @@ impl Core {
             self.context.now,
         );
         self.batcher.start_round(self.context.replicas.pending_writes(), self.context.now);
-        self.record_load();
         self.send_frames();
         std::mem::swap(&mut self.context.effects, effects);
     }

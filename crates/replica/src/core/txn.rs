@@ -44,11 +44,6 @@ impl Core {
         self.contention.coordination(self.context.now)
     }
 
-    pub(super) fn record_load(&mut self) {
-        let requests = self.context.replicas.pending_writes() + self.routed_requests();
-        self.contention.record_load(requests.saturating_sub(self.internal.len()), self.context.now);
-    }
-
     /// Holds reads that have found a key locked, until a transaction of the group is resolved.
     pub fn wait_for_unlock(&mut self, group: GroupId, reads: Vec<PendingRead>) {
         if self.context.replicas.get(group).is_none() {
@@ -96,10 +91,11 @@ impl Core {
 
     pub(super) fn on_lock_message(&mut self, from: NodeId, message: LockMessage) {
         match message.kind {
-            LockMessageKind::Acquire(_) | LockMessageKind::Release => self
-                .with_group(message.group, |group, node| {
-                    group.on_lock_request(from, message, node)
-                }),
+            LockMessageKind::Acquire(_)
+            | LockMessageKind::TryAcquire { .. }
+            | LockMessageKind::Release => self.with_group(message.group, |group, node| {
+                group.on_lock_request(from, message, node)
+            }),
             LockMessageKind::Waiting | LockMessageKind::Granted(_) => self
                 .with_group(message.coordinator, |group, node| group.on_lock_reply(message, node)),
         };

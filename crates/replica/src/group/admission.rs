@@ -10,7 +10,7 @@ use kontiki_commands::command::txn::protocol::{Control, Step};
 use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_raft::Reason;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{LogTime, NodeId, Slot};
+use kontiki_types::{Index, LogTime, NodeId, Slot};
 use kontiki_values::Rules;
 
 use super::{Group, GroupContext};
@@ -140,11 +140,11 @@ impl Group {
             return Admission::Later;
         }
         if is_coordinated {
-            let footprint = self.declared_footprint(&write, node);
-            let mut request = QueuedRequest::new(queued, footprint, node.now);
-            request.run_weight = write.data().map(WriteRun::weight);
-            request.is_import = is_import(&write);
-            self.leading.coordinator.push(request);
+            let mut queued = QueuedRequest::new(queued, node.now);
+            queued.run_weight = write.data().map(WriteRun::weight);
+            queued.is_import = is_import(&write);
+            self.choose_execution(&mut queued, (request, &write), node);
+            self.leading.coordinator.push(queued);
         } else {
             self.leading.locks.queue_write(queued, locks.unwrap_or_default());
         }
@@ -161,14 +161,17 @@ impl Group {
     ) -> Admission {
         match step {
             Step::Prepare { txn, timestamp, locks, part, .. }
-                if self.leading.locks.may_log(txn.id, &locks, true)
+            | Step::Execute { txn, timestamp, locks, part, .. }
+                if (self.leading.locks.may_log(txn.id, &locks, true)
+                    || injected(InjectedBug::GrantReplacesCheck)
+                        && matches!(locks, LockSet::Hashes(_)))
                     && self.hand_off_prepare(&part, node) =>
             {
                 let timestamp = self.leading.locks.timestamp(&locks, timestamp);
                 self.leading.locks.logged(txn.id, locks, node.now);
                 return Admission::Propose(proposal, Some(timestamp));
             }
-            Step::Prepare { txn, .. } => {
+            Step::Prepare { txn, .. } | Step::Execute { txn, .. } => {
                 // Vote to abort: log an empty write under the request's id, whose reply is not OK.
                 self.leading.locks.release(txn.id);
                 let mut command = Vec::new();
@@ -199,7 +202,7 @@ impl Group {
     }
 
     /// Returns the keys that a write declares, by group.
-    fn declared_footprint(&self, write: &Write, node: &GroupContext<'_>) -> Footprint {
+    pub(super) fn declared_footprint(&self, write: &Write, node: &GroupContext<'_>) -> Footprint {
         let configuration = node.configuration;
         let mut footprint = Footprint::default();
         footprint.in_group(self.id);
@@ -224,17 +227,22 @@ impl Group {
         node: &mut GroupContext<'_>,
     ) {
         let LockMessage { coordinator, id, kind, .. } = message;
-        match kind {
-            _ if !self.is_leader() => {}
+        let requester = Requester { node: from, coordinator };
+        let grant = match kind {
+            _ if !self.is_leader() => return,
             LockMessageKind::Acquire(locks) => {
-                let requester = Requester { node: from, coordinator };
-                let grant = self.leading.locks.acquire(id, requester, locks, node.now);
-                let kind = grant.map_or(LockMessageKind::Waiting, LockMessageKind::Granted);
-                let reply = LockMessage { coordinator, group: self.id, id, kind };
-                node.txn_outputs.push_back(TxnOutput::ToNode(from, reply));
+                self.leading.locks.acquire(id, requester, locks, node.now)
             }
-            _ => self.leading.locks.release(id),
-        }
+            LockMessageKind::TryAcquire { locks, drains } => {
+                let after = if drains { self.last_proposed() } else { Index(0) };
+                let time = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
+                self.leading.locks.try_acquire((id, requester), locks, after, (node.now, time))
+            }
+            _ => return self.leading.locks.release(id),
+        };
+        let kind = grant.map_or(LockMessageKind::Waiting, LockMessageKind::Granted);
+        let reply = LockMessage { coordinator, group: self.id, id, kind };
+        node.txn_outputs.push_back(TxnOutput::ToNode(from, reply));
     }
 
     /// Proposes the writes whose locks are free, and grants locks.
@@ -253,12 +261,12 @@ impl Group {
         }
         let time = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
         let indexes = (self.state.applied.index, self.last_proposed());
-        for (id, Requester { node: to, coordinator }) in
+        for (id, Requester { node: to, coordinator }, grant) in
             self.leading.locks.take_grants(indexes, time)
         {
-            let kind = LockMessageKind::Granted(time);
-            let grant = LockMessage { coordinator, group: self.id, id, kind };
-            node.txn_outputs.push_back(TxnOutput::ToNode(to, grant));
+            let kind = LockMessageKind::Granted(grant);
+            let reply = LockMessage { coordinator, group: self.id, id, kind };
+            node.txn_outputs.push_back(TxnOutput::ToNode(to, reply));
         }
     }
 

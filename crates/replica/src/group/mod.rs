@@ -99,6 +99,8 @@ pub struct GroupConfig {
     pub check_interval: Duration,
     /// Bytes of log retained for lagging followers, over all groups of the node. Default 256 MiB.
     pub log_keep_bytes: u64,
+    /// Whether the setting `cross-slot` allows transactions across groups. Default true.
+    pub may_span: bool,
 }
 
 impl Default for GroupConfig {
@@ -113,6 +115,7 @@ impl Default for GroupConfig {
             silent_after: Duration::from_millis(150),
             check_interval: Duration::ZERO,
             log_keep_bytes: 256 << 20,
+            may_span: true,
         }
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use kontiki_commands::command::probe::{ValidateReads, WriteProbe};
+use kontiki_commands::command::txn::vote::DryRun;
 use kontiki_routing::{Caller, Failure, PendingRead, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Index, Instant, LogTime};
@@ -93,6 +94,12 @@ impl Group {
                 || question.read.data::<ValidateReads>().is_some())
         {
             return self.reads.confirmed.entry(Index(0)).or_default().push(question);
+        }
+        if let Some(DryRun { own_part, .. }) = question.read.data() {
+            // The commit of the own part would conflict with any earlier entry on its keys.
+            let after = if own_part.is_some() { self.last_proposed() } else { Index(0) };
+            self.reads.confirmed.entry(after).or_default().push(question);
+            return self.release_reads(node);
         }
         // Disk-bound reads are better off in a round, during which their rows are prefetched.
         if question.read.allows_stale() && !node.reads_are_slow && self.is_served() {

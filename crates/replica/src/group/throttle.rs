@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_commands::command::Write;
-use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::Step;
 use kontiki_commands::{Body, Proposal};
 use kontiki_shard::SlotSet;
@@ -123,8 +122,8 @@ impl Throttle {
             // An ownership command has no key, and may be the one that ends the migration.
             Ok(Write::Ownership { .. }) => return true,
             Ok(Write::Txn { step }) => {
-                if let Step::Prepare { locks: LockSet::Keys(keys), .. } = *step {
-                    slots.extend(keys.iter().map(|key| Slot::of(key)));
+                if let Step::Prepare { locks, .. } | Step::Execute { locks, .. } = *step {
+                    slots = locks.slots().unwrap_or_default();
                 }
             }
             Ok(run) if Proposal::is_run(proposal) => {

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_commands::command::Write;
+use kontiki_commands::command::txn::vote::DryRun;
 use kontiki_commands::{Body, Check, Checked, Proposal};
 use kontiki_kv::{Outcome, Verdict};
 use kontiki_raft::{Reason, Refused};
-use kontiki_routing::{Caller, Failure, RequestBody, Response, SessionWrite, Target};
+use kontiki_routing::{Caller, Failure, PendingRead, RequestBody, Response, SessionWrite, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, Index, Instant, LogId, LogTime, NodeId, Term};
+use kontiki_values::Reply;
 
 use super::admission::Admission;
 use super::write_table::{Id, WriteTable};
@@ -554,6 +556,16 @@ impl Group {
             let Some(pending) = self.writes.pending.remove(&id) else { continue };
             #[cfg(feature = "plants")]
             self.writes.last_applied.insert(pending.caller.connection, outcome.index);
+            if pending.caller.is_internal()
+                && outcome.verdict == Verdict::Done(Reply::Ok)
+                && let Some(id) = Proposal::executed_txn(&pending.proposal)
+            {
+                // The part's keys are locked now, so this replica knows what its replay will reply.
+                let PendingWrite { caller, to, deadline, .. } = pending;
+                let read = DryRun { id, own_part: None }.into();
+                self.read(PendingRead { caller, read, to, deadline }, node);
+                continue;
+            }
             let answer = match outcome.verdict {
                 Verdict::Done(reply) => Response::Reply(reply),
                 Verdict::DigestMismatch => Response::Failed(Failure::NumberReused),
@@ -574,6 +586,13 @@ impl Group {
             self.raft.keep_awake(node.now, false);
         }
         needs_dispatch || was_returned || has_transactions
+    }
+
+    /// Answers a local run with an empty prefix, for [`InjectedBug::DeclineUnlogged`].
+    pub(super) fn answer_unlogged(&mut self, id: Id, node: &mut GroupContext<'_>) {
+        if let Some(pending) = self.writes.pending.remove(&id) {
+            node.answer(pending.caller, Response::Reply(Reply::Array(Vec::new())));
+        }
     }
 
     /// Returns to the router a write whose entry had no effect.

@@ -2,14 +2,13 @@
 //!
 //! It predicts the replicated locks as of the end of the log, so a write that would hit one waits
 //! here, and is proposed right behind the entry that releases it. It also grants locks to
-//! transactions that have lost to other writes before, for the time from their execution to their
-//! prepare.
+//! transactions under contention, for the time from their execution to their prepare.
 //!
 //! The table only provides fairness and progress. Replicas validate every entry, so a lock that is
 //! lost, with the leader or its lease, costs a retry.
 //!
-//! Deadlock freedom: a request takes all its locks in a group at once, and a transaction requests
-//! them in group order. Prepares, commits and snapshot barriers never wait.
+//! Deadlock freedom: a request that waits takes all its locks in a group at once, and its transaction
+//! requests them in group order. Try-locks, prepares, commits and snapshot barriers never wait.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -17,7 +16,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_commands::TxnId;
 use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Index, Instant, LogTime, NodeId, Seq};
+
+use super::messages::Grant;
 
 /// The time for which a lock or a request outlives its last renewal. A prepared transaction cannot
 /// renew, so its waiters do not hold up the queue if its coordinator is down.
@@ -42,8 +44,25 @@ pub(crate) struct Requester {
 #[derive(Debug)]
 struct Holder {
     locks: LockSet,
+    /// The locks that its try-lock did not get.
+    refused: LockSet,
     expires: Instant,
     state: HolderState,
+}
+
+impl Holder {
+    fn new(locks: LockSet, expires: Instant, state: HolderState) -> Self {
+        Self { locks, refused: LockSet::default(), expires, state }
+    }
+
+    /// Extends the lease of a lock that is not logged. Returns its grant, if that has been sent.
+    fn renew(&mut self, now: Instant) -> Option<Grant> {
+        if let HolderState::Draining(..) | HolderState::Granted(_) = self.state {
+            self.expires = now + LEASE;
+        }
+        let HolderState::Granted(time) = self.state else { return None };
+        Some(Grant { time, refused: self.refused.clone() })
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -143,23 +162,18 @@ impl LockTable {
         self.queue.push_back((locks, Waiter::Write(write)));
     }
 
-    /// Queues a transaction's request, or renews it. Returns the time of the grant, if there was one.
+    /// Queues a transaction's request, or renews it. Returns the grant, if there was one.
     pub(crate) fn acquire(
         &mut self,
         id: TxnId,
         requester: Requester,
         locks: LockSet,
         now: Instant,
-    ) -> Option<LogTime> {
-        let expires = now + LEASE;
+    ) -> Option<Grant> {
         if let Some(holder) = self.holders.get_mut(&id) {
-            match holder.state {
-                HolderState::Logged | HolderState::Barrier => return None,
-                HolderState::Draining(..) | HolderState::Granted(_) => holder.expires = expires,
-            }
-            return if let HolderState::Granted(time) = holder.state { Some(time) } else { None };
+            return holder.renew(now);
         }
-        let waiter = Waiter::Txn { id, requester, expires };
+        let waiter = Waiter::Txn { id, requester, expires: now + LEASE };
         match self.queue.iter_mut().find(|(_, waiter)| waiter.is(id)) {
             Some((_, queued)) => *queued = waiter,
             None => {
@@ -167,6 +181,37 @@ impl LockTable {
                 self.has_changed = true;
             }
         }
+        None
+    }
+
+    /// Takes those of `locks` that are neither held nor awaited, or renews them. Their grant is sent
+    /// once the log is applied up to `after`. Returns a grant that is due at once, at log time `time`.
+    pub(crate) fn try_acquire(
+        &mut self,
+        (id, requester): (TxnId, Requester),
+        locks: LockSet,
+        after: Index,
+        (now, time): (Instant, LogTime),
+    ) -> Option<Grant> {
+        if injected(InjectedBug::TryLockWaits) {
+            return self.acquire(id, requester, locks, now);
+        }
+        if let Some(holder) = self.holders.get_mut(&id) {
+            return holder.renew(now);
+        }
+        let awaited = self.queue.iter().filter(|_| !injected(InjectedBug::TryLockOvertakes));
+        let held = self.holders.values().map(|holder| &holder.locks);
+        let mut refused = LockSet::default();
+        for other in held.chain(awaited.map(|(locks, _)| locks)) {
+            // Even a holder without keys would keep a group-wide request waiting.
+            if *other == LockSet::Group {
+                return Some(Grant { time, refused: LockSet::Group });
+            }
+            refused.extend(&locks.intersection(other));
+        }
+        let locks = if refused.is_empty() { locks } else { locks.without(&refused) };
+        let holder = Holder::new(locks, now + LEASE, HolderState::Draining(requester, after));
+        self.holders.insert(id, Holder { refused, ..holder });
         None
     }
 
@@ -187,13 +232,12 @@ impl LockTable {
     /// Records that a transaction's entry is in the log, and that it keeps exactly `locks`.
     pub(crate) fn logged(&mut self, id: TxnId, locks: LockSet, now: Instant) {
         self.release(id);
-        self.holders.insert(id, Holder { locks, expires: now + LEASE, state: HolderState::Logged });
+        self.holders.insert(id, Holder::new(locks, now + LEASE, HolderState::Logged));
     }
 
     /// Records that a snapshot barrier is in the log.
     pub(crate) fn logged_barrier(&mut self, id: TxnId, now: Instant) {
-        let (locks, state) = (LockSet::Group, HolderState::Barrier);
-        self.holders.insert(id, Holder { locks, expires: now + LEASE, state });
+        self.holders.insert(id, Holder::new(LockSet::Group, now + LEASE, HolderState::Barrier));
     }
 
     /// Restarts the lease of a snapshot barrier, unless it has ended.
@@ -247,7 +291,7 @@ impl LockTable {
                 Waiter::Txn { id, requester, expires }
                     if is_free && wanted != LockSet::Group && !wanted.overlaps(&locks) =>
                 {
-                    self.holders.insert(id, Holder { locks, expires, state: HolderState::Logged });
+                    self.holders.insert(id, Holder::new(locks, expires, HolderState::Logged));
                     granted.push((id, requester));
                 }
                 waiter => {
@@ -263,11 +307,11 @@ impl LockTable {
         &mut self,
         (applied, last): (Index, Index),
         time: LogTime,
-    ) -> Vec<(TxnId, Requester)> {
+    ) -> Vec<(TxnId, Requester, Grant)> {
         let drained = self.holders.iter_mut().filter_map(|(id, holder)| match holder.state {
             HolderState::Draining(requester, index) if index.min(last) <= applied => {
                 holder.state = HolderState::Granted(time);
-                Some((*id, requester))
+                Some((*id, requester, Grant { time, refused: holder.refused.clone() }))
             }
             _ => None,
         });
@@ -306,7 +350,7 @@ mod tests {
     fn wake(table: &mut LockTable) -> (Vec<u64>, Vec<u64>) {
         let writes = table.wake(Index(0)).iter().map(|write| write.id.1.0).collect();
         let grants = table.take_grants((Index(9), Index(9)), LogTime(5));
-        (writes, grants.iter().map(|(id, _)| id.seq.0).collect())
+        (writes, grants.iter().map(|(id, ..)| id.seq.0).collect())
     }
 
     #[test]
@@ -369,7 +413,39 @@ mod tests {
         table.acquire(txn(1), REQUESTER, keys(&["a"]), NOW);
         table.wake(Index(7));
         assert!(table.take_grants((Index(6), Index(8)), LogTime(1)).is_empty());
-        assert_eq!(table.take_grants((Index(7), Index(8)), LogTime(1)), [(txn(1), REQUESTER)]);
+        assert_eq!(table.take_grants((Index(7), Index(8)), LogTime(1)).len(), 1);
+    }
+
+    /// Returns the locks that a try-lock is refused.
+    fn try_lock(table: &mut LockTable, number: u64, locks: LockSet) -> LockSet {
+        let request = (txn(number), REQUESTER);
+        let at_once = table.try_acquire(request, locks.hashed(), Index(0), (NOW, LogTime(1)));
+        let sent = || Some(table.take_grants((Index(0), Index(0)), LogTime(1)).pop()?.2);
+        at_once.or_else(sent).unwrap().refused.hashed()
+    }
+
+    #[test]
+    fn try_lock_gets_the_keys_that_are_neither_held_nor_awaited() {
+        let mut table = LockTable::default();
+        table.logged(txn(1), keys(&["a"]), NOW);
+        queue_write(&mut table, 1, keys(&["a", "b"]));
+        for _ in 0..2 {
+            let refused = try_lock(&mut table, 2, keys(&["a", "b", "c"]));
+            assert_eq!(refused, keys(&["a", "b"]).hashed());
+        }
+        assert!(table.is_held(&keys(&["c"])) && !table.is_held(&keys(&["b"])));
+        assert!(table.may_log(txn(2), &keys(&["c"]), true));
+        assert!(!table.may_log(txn(2), &keys(&["a", "c"]), true));
+    }
+
+    #[test]
+    fn try_lock_does_not_delay_a_waiting_group_lock() {
+        let mut table = LockTable::default();
+        table.logged(txn(1), keys(&["a"]), NOW);
+        table.acquire(txn(2), REQUESTER, LockSet::Group, NOW);
+        assert_eq!(try_lock(&mut table, 3, keys(&["b"])), LockSet::Group);
+        table.release(txn(1));
+        assert_eq!(wake(&mut table), (vec![], vec![2]));
     }
 
     #[test]

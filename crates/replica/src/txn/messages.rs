@@ -28,13 +28,29 @@ pub struct LockMessage {
 pub enum LockMessageKind {
     /// Requests these locks, or renews their lease.
     Acquire(LockSet),
+    /// Requests those of these locks that are free, or renews their lease. Requires cluster
+    /// version 7.
+    TryAcquire {
+        /// The keys, as hashes.
+        locks: LockSet,
+        /// Whether the grant must wait until all earlier writes are applied.
+        drains: bool,
+    },
     /// Releases the locks, or withdraws the request.
     Release,
     /// Replies that the request is queued.
     Waiting,
-    /// Replies that the locks are held, and that all earlier writes are applied. Carries the
-    /// leader's log time.
-    Granted(LogTime),
+    /// Replies that the locks are held.
+    Granted(Grant),
+}
+
+/// A leader's grant of locks.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Grant {
+    /// The leader's log time.
+    pub time: LogTime,
+    /// The locks that a try-lock did not get.
+    pub refused: LockSet,
 }
 
 /// Work that a group's leader leaves for the core.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kontiki_commands::command::run;
 use kontiki_commands::command::txn::locks::{Footprint, LockSet};
-use kontiki_routing::Coordination;
+use kontiki_commands::split::SplitRequest;
 use kontiki_types::{ClientId, GroupId, Instant, Seq};
 
 use super::locks::QueuedWrite;
@@ -20,8 +20,24 @@ type Id = (ClientId, Seq);
 const BATCH_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
+/// Maximum requests per split batch. Under contention, it serves the clients of all nodes.
+const SPLIT_BATCH_MAX: usize = 1024;
+
+/// The number of waiting requests that show whether their keys are hot.
+const HOT_SAMPLE: usize = 16;
+
 /// Maximum [weight](run::weight) of a batch with runs. It keeps their locks from escalating.
 const BATCH_WEIGHT_MAX: usize = 2 * run::WEIGHT_MAX;
+
+/// The same for split requests. Their locks never escalate, but the event loop plans their batch.
+const SPLIT_BATCH_WEIGHT_MAX: usize = 4 * run::WEIGHT_MAX;
+
+/// The number of refused try-locks after which a request waits for its locks.
+const REFUSALS_MAX: u32 = 3;
+
+/// The number of conflicts after which a request waits for its locks, and is speculated. The first
+/// may be that of an attempt without any locks.
+pub(crate) const ORDER_AFTER: u32 = 2;
 
 /// The number of conflicts after which a request locks whole groups. Its keys keep changing.
 const ESCALATE_AFTER: u32 = 3;
@@ -33,13 +49,17 @@ const ISOLATE_AFTER: u32 = 5;
 /// The pause between the attempts of a request that runs alone.
 const BACKOFF: Duration = Duration::from_millis(20);
 
-/// A write that the leader has accepted for speculative execution.
+/// A write that the leader has accepted as its coordinator.
 #[derive(Debug)]
 pub(crate) struct QueuedRequest {
     pub(crate) write: QueuedWrite,
     /// The keys that it declares, and those that earlier attempts have used.
     pub(crate) footprint: Footprint,
+    /// Its commands by group, if they execute there. Otherwise it is speculated.
+    pub(crate) split: Option<Box<SplitRequest>>,
     pub(crate) received_at: Instant,
+    /// The number of try-locks that have refused it.
+    pub(crate) refusals: u32,
     /// The number of attempts that have lost to other writes.
     pub(crate) conflicts: u32,
     /// Whether it is too slow to run while others wait for it.
@@ -50,25 +70,24 @@ pub(crate) struct QueuedRequest {
     pub(crate) is_import: bool,
     /// Its [weight](run::weight), if it is a run.
     pub(crate) run_weight: Option<usize>,
-    /// Whether it is a run that its gateway would now send in pieces.
-    is_splittable: bool,
     not_before: Instant,
     /// Since when it has been waiting for an unavailable group or slot.
     stalled_since: Option<Instant>,
 }
 
 impl QueuedRequest {
-    pub(crate) fn new(write: QueuedWrite, footprint: Footprint, now: Instant) -> Self {
+    pub(crate) fn new(write: QueuedWrite, now: Instant) -> Self {
         Self {
             write,
-            footprint,
+            footprint: Footprint::default(),
+            split: None,
             received_at: now,
+            refusals: 0,
             conflicts: 0,
             is_slow: false,
             is_isolated: false,
             is_import: false,
             run_weight: None,
-            is_splittable: false,
             not_before: now,
             stalled_since: None,
         }
@@ -84,9 +103,32 @@ impl QueuedRequest {
         }
     }
 
-    /// Returns a short run to its gateway instead of attempting it again.
-    pub(crate) fn decline_if_splittable(&mut self) {
-        self.is_splittable = self.run_weight.is_some_and(|it| it <= Coordination::PIECES_MAX);
+    /// Records a refused try-lock. If that has refused most of its batch, another would fail too.
+    pub(crate) fn refuse(&mut self, is_contended: bool) {
+        self.refusals += if is_contended { REFUSALS_MAX } else { 1 };
+    }
+
+    /// Returns whether its next attempt waits for its locks, instead of trying them.
+    pub(crate) fn needs_ordered_locks(&self) -> bool {
+        self.refusals >= REFUSALS_MAX
+            || self.conflicts >= ORDER_AFTER
+            || self.footprint.0.values().any(|locks| *locks == LockSet::Group)
+    }
+
+    /// Returns the number of commands that the current attempt executes. A speculated run's weight
+    /// stands for them.
+    pub(crate) fn command_count(&self) -> usize {
+        self.split.as_ref().map_or(self.run_weight.unwrap_or(1), |split| split.command_count())
+    }
+
+    /// Shortens the current attempt so that it needs no `refused` key. Returns whether any of it is left.
+    pub(crate) fn cut(&mut self, refused: &Footprint) -> bool {
+        let is_closed = |(group, locks): (&GroupId, &LockSet)| {
+            *locks == LockSet::Group && self.footprint.0.contains_key(group)
+        };
+        !refused.0.iter().any(is_closed)
+            && (!self.footprint.overlaps(refused)
+                || self.split.as_mut().is_some_and(|split| split.cut(refused) > 0))
     }
 
     pub(crate) fn back_off(&mut self, now: Instant) {
@@ -169,10 +211,6 @@ impl RequestQueue {
         !self.waiting.is_empty()
     }
 
-    pub(crate) fn waiting_mut(&mut self) -> impl Iterator<Item = &mut QueuedRequest> {
-        self.waiting.iter_mut()
-    }
-
     pub(crate) fn contains(&self, id: Id) -> bool {
         self.unfinished.contains(&id)
     }
@@ -184,7 +222,10 @@ impl RequestQueue {
 
     /// Returns requests to the front of the queue, in their order.
     pub(crate) fn requeue(&mut self, requests: Vec<QueuedRequest>) {
-        requests.into_iter().rev().for_each(|request| self.waiting.push_front(request));
+        for mut request in requests.into_iter().rev() {
+            request.split.iter_mut().for_each(|split| split.restore());
+            self.waiting.push_front(request);
+        }
     }
 
     pub(crate) fn finish(&mut self, id: Id) {
@@ -261,6 +302,21 @@ impl RequestQueue {
         expired
     }
 
+    /// Returns whether many of the waiting requests need keys that are about to be `released`. A batch
+    /// of the others would hold these up again, and so keep all later batches small.
+    pub(crate) fn awaits_hot_keys<'a>(
+        &self,
+        released: impl Iterator<Item = &'a Footprint> + Clone,
+    ) -> bool {
+        let step = self.waiting.len() / HOT_SAMPLE;
+        if step == 0 || !self.suspects.is_empty() {
+            return false;
+        }
+        let sample = self.waiting.iter().step_by(step).take(HOT_SAMPLE);
+        let blocked = sample.filter(|it| released.clone().any(|keys| keys.overlaps(&it.footprint)));
+        blocked.count() > HOT_SAMPLE / 4
+    }
+
     /// Removes the requests of the next batch, if one can start.
     pub(crate) fn next_batch(
         &mut self,
@@ -305,7 +361,6 @@ fn is_declined(suspects: &BTreeMap<GroupId, bool>, request: &QueuedRequest) -> b
     request.run_weight.is_some()
         && (request.conflicts >= ESCALATE_AFTER
             || request.is_slow
-            || request.is_splittable
             || is_suspected(suspects, request))
 }
 
@@ -324,7 +379,7 @@ struct Forming {
 }
 
 impl Forming {
-    /// Returns the batch's footprint. It is built lazily, since only a local request needs it.
+    /// Returns the batch's footprint. It is built lazily, since most requests do not need it.
     fn footprint(&mut self) -> &Footprint {
         for request in &self.requests[self.merged..] {
             self.footprint.extend(&request.footprint);
@@ -339,14 +394,25 @@ impl Forming {
         let is_alone = request.is_slow || request.is_isolated || request.is_import;
         let weight = self.weight + request.run_weight.unwrap_or_else(|| request.footprint.weight());
         let has_runs = self.has_runs || request.run_weight.is_some();
+        let (requests_max, weight_max) = match request.split {
+            Some(_) => (SPLIT_BATCH_MAX, SPLIT_BATCH_WEIGHT_MAX),
+            None => (BATCH_MAX, BATCH_WEIGHT_MAX),
+        };
+        let first = self.requests.first();
+        let is_alike = first.is_some_and(|it| it.split.is_some() == request.split.is_some());
+        let is_ordered = first.is_some_and(QueuedRequest::needs_ordered_locks);
         let belongs = match self.lane {
             None => (schedule.has_room)(lane),
+            Some(_) if !is_alike => false,
             Some(_) if is_alone || self.bytes + request.write.proposal.len() > BATCH_BYTES_MAX => {
                 false
             }
-            Some(_) if has_runs && weight > BATCH_WEIGHT_MAX => false,
-            // A local request joins a distributed batch only if it would wait for it anyway.
-            Some(Lane::Distributed) if lane != Lane::Distributed => {
+            Some(_) if has_runs && weight > weight_max => false,
+            Some(Lane::Distributed) if !is_ordered && request.needs_ordered_locks() => false,
+            // A request joins a slower kind of batch only if it would wait for it anyway.
+            Some(Lane::Distributed)
+                if lane != Lane::Distributed || is_ordered && !request.needs_ordered_locks() =>
+            {
                 self.footprint().overlaps(&request.footprint)
             }
             Some(current) => current == lane,
@@ -358,7 +424,7 @@ impl Forming {
         self.bytes += request.write.proposal.len();
         (self.weight, self.has_runs) = (weight, has_runs);
         self.requests.push(request);
-        self.is_full = is_alone || self.requests.len() >= BATCH_MAX;
+        self.is_full = is_alone || self.requests.len() >= requests_max;
         None
     }
 }
@@ -382,7 +448,8 @@ mod tests {
         for (seq, keys) in (1..).zip(requests) {
             let id = (ClientId::default(), Seq(seq));
             let write = QueuedWrite { id, from: None, proposal: Bytes::new() };
-            queue.push(QueuedRequest::new(write, footprint(keys), Instant(0)));
+            let request = QueuedRequest::new(write, Instant(0));
+            queue.push(QueuedRequest { footprint: footprint(keys), ..request });
         }
         queue
     }
@@ -404,6 +471,24 @@ mod tests {
         let mut queue = queue(&[&[(1, "a"), (2, "x")], &[(1, "b")], &[(1, "a")], &[(3, "y")]]);
         assert_eq!(next(&mut queue, &[]), Some((Lane::Distributed, vec![1, 3, 4])));
         assert_eq!(next(&mut queue, &[]), Some((Lane::Local, vec![2])));
+    }
+
+    #[test]
+    fn refused_request_waits_for_its_locks_without_unrelated_ones() {
+        let mut queue = queue(&[&[(2, "x")], &[(2, "y")], &[(2, "x")], &[(2, "z")]]);
+        [0, 3].into_iter().for_each(|at| queue.waiting[at].refusals = REFUSALS_MAX);
+        assert_eq!(next(&mut queue, &[]), Some((Lane::Distributed, vec![1, 3, 4])));
+        assert_eq!(next(&mut queue, &[]), Some((Lane::Distributed, vec![2])));
+    }
+
+    #[test]
+    fn keys_are_hot_if_many_waiting_requests_need_them() {
+        let released = [footprint(&[(2, "hot")])];
+        for (blocked, length, is_hot) in [(4, 16, false), (5, 16, true), (5, 15, false)] {
+            let keys = |at| if at < blocked { &[(2, "hot")][..] } else { &[(2, "cold")] };
+            let queue = queue(&(0..length).map(keys).collect::<Vec<_>>());
+            assert_eq!(queue.awaits_hot_keys(released.iter()), is_hot);
+        }
     }
 
     #[test]

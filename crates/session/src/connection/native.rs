@@ -90,7 +90,6 @@ impl KeyspaceRead {
             entry_bytes: self.ids.limit().bytes,
             reply_bytes: self.ids.reply_bytes_max,
             coordinator: None,
-            splits_runs: false,
         };
         let plan = planner.alone(Parsed::Read(read), slot);
         self.step(host, requests, |context| plan.start(0, context))

@@ -41,6 +41,7 @@ fn peer_message(from: NodeId, to: NodeId, message: &PeerMessage) -> Option<Strin
         PeerMessage::Lock(lock) => {
             let name = match lock.kind {
                 LockMessageKind::Acquire(_) => "Lock",
+                LockMessageKind::TryAcquire { .. } => "TryLock",
                 LockMessageKind::Release => "Unlock",
                 LockMessageKind::Waiting => "LockReply queued",
                 LockMessageKind::Granted(_) => "LockReply granted",

@@ -1,6 +1,6 @@
 //! The commands that a group at cluster version 6 cannot execute, for the rolling upgrade to 7.
 //!
-//! Version 7 adds a few internal writes, and script and function calls that carry a random [`Seed`].
+//! Version 7 adds a few internal writes, hashed locks, and script and function calls that carry a random [`Seed`].
 
 use kontiki_types::ClusterVersion;
 
@@ -10,6 +10,8 @@ use crate::command::scripting::functions::Fcall;
 use crate::command::scripting::scripts::{Eval, ExecScripts};
 use crate::command::scripting::seed::Seed;
 use crate::command::settings::ChangeSettings;
+use crate::command::txn::locks::LockSet;
+use crate::command::txn::protocol::Step;
 use crate::command::{Parsed, Write};
 
 impl Parsed {
@@ -54,7 +56,9 @@ impl Write {
     pub fn min_cluster_version(&self) -> ClusterVersion {
         let is_new = self.data::<ChangeSettings>().is_some()
             || self.data::<CopyRecord>().is_some()
-            || self.data::<AdvanceTime>().is_some();
+            || self.data::<AdvanceTime>().is_some()
+            || matches!(self, Self::Txn { step } if matches!(**step,
+                Step::Execute { .. } | Step::Prepare { locks: LockSet::Hashes(_), .. }));
         match is_new || self.has_call(|seed| seed.0.is_some()) {
             true => ClusterVersion::SEVENTH,
             false => ClusterVersion::SIXTH,

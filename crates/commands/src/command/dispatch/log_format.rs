@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kontiki_types::codec::{DecodeError, Field, Reader, VERSION, decode, tagged};
 
 use crate::command::framework::declare::Declared;
+use crate::command::import::is_import;
 use crate::command::keyspace_read::AdvanceTime;
 use crate::command::record::CopyRecord;
 use crate::command::settings::ChangeSettings;
@@ -18,6 +19,9 @@ const OWNERSHIP_TAG: u8 = 24;
 
 /// The tag of a transaction step.
 const TXN_TAG: u8 = 231;
+
+/// The tag of an `Execute` among the steps.
+const EXECUTE_TAG: u8 = 4;
 
 /// The tag of [`Write::Transaction`].
 const NATIVE_TRANSACTION_TAG: u8 = 21;
@@ -49,6 +53,17 @@ impl Write {
             tags::write_decoder(*tag).is_some() && !INTERNAL_TAGS.contains(tag)
                 || CLIENT_TAGS.contains(tag)
         })
+    }
+
+    /// Returns whether the write is a Redis command, unlike a step of an import or a staged load.
+    pub(crate) fn is_plain(&self) -> bool {
+        matches!(self, Self::Data(command) if !INTERNAL_TAGS.contains(&command.tag()))
+            && !is_import(self)
+    }
+
+    /// Returns whether `encoded` is a [`Write::Txn`] with an `Execute` step.
+    pub(crate) fn is_execute_step(encoded: &[u8]) -> bool {
+        encoded.get(1..3) == Some(&[TXN_TAG, EXECUTE_TAG])
     }
 
     /// Returns whether `encoded` is a [`Write::Transaction`].

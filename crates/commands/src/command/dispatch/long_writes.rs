@@ -35,10 +35,7 @@ impl Write {
 
     /// Like [`Write::effort`], but counts only the parts of the values that the write visits.
     pub fn effort_in(&self, state: &dyn Access) -> usize {
-        self.estimate(&mut |key, pattern| {
-            let Some(value) = &state.peek(key) else { return 0 };
-            pattern(Operand { key, value, rules: state.rules() }).work(value)
-        })
+        self.estimate(&mut |key, pattern| work_in(state, key, pattern))
     }
 
     /// Estimates the bytes of values that the write processes, given each key's size by `weight`.
@@ -74,6 +71,18 @@ impl Write {
         }
         total
     }
+}
+
+impl Parsed {
+    /// Like [`Write::effort_in`], for a read too.
+    pub(crate) fn effort_in(&self, state: &dyn Access) -> usize {
+        total_effort(std::slice::from_ref(self), &mut |key, pattern| work_in(state, key, pattern))
+    }
+}
+
+fn work_in(state: &dyn Access, key: &Bytes, pattern: &dyn Fn(Operand<'_>) -> Pattern) -> usize {
+    let Some(value) = &state.peek(key) else { return 0 };
+    pattern(Operand { key, value, rules: state.rules() }).work(value)
 }
 
 fn total_effort(commands: &[Parsed], work: Work<'_>) -> usize {

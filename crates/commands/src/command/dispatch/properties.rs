@@ -176,7 +176,9 @@ impl Write {
             }
             Self::TxnV2 { step } => step.only_frees(now),
             Self::Txn { step } => match &**step {
-                Step::Stage { frees, .. } | Step::Prepare { frees, .. } => *frees,
+                Step::Stage { frees, .. }
+                | Step::Prepare { frees, .. }
+                | Step::Execute { frees, .. } => *frees,
                 // Locked keys are unreadable until they are unlocked. Few unlocks can be pending,
                 // since a full disk grants no new locks to writes that add data.
                 Step::Resolve { .. } => true,

@@ -142,8 +142,8 @@ pub trait WriteCommand: Command {
         true
     }
 
-    /// Returns whether the command overwrites its keys without looking them up. This is only a hint,
-    /// which saves a coordinator from prefetching them.
+    /// Returns whether the command overwrites its keys without looking them up, and replies OK
+    /// in any state. A coordinator then needs neither the keys nor the reply from other groups.
     fn is_blind(&self) -> bool {
         false
     }

@@ -8,7 +8,7 @@ use super::index::str_eq;
 use super::{CommandId, Entry, Flag};
 use crate::command::framework::declare::{CommandEncoding, Declared, Decoder};
 use crate::command::framework::no_touch;
-use crate::command::txn::{barrier, resolved, staged_write};
+use crate::command::txn::{barrier, resolved, staged_write, vote};
 use crate::command::{Read, TABLES, Write, import, keyspace_read, record, run, staging};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
@@ -79,6 +79,7 @@ pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 25
     add_all(&mut encodings, &resolved::ENCODINGS);
     add_all(&mut encodings, &record::ENCODINGS);
     add_all(&mut encodings, &staged_write::ENCODINGS);
+    add_all(&mut encodings, &vote::ENCODINGS);
     encodings
 }
 

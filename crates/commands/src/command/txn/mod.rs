@@ -14,5 +14,6 @@ pub(crate) mod shipped_values;
 pub mod staged_write;
 pub mod swap_db;
 pub(crate) mod values;
+pub mod vote;
 pub mod watch;
 pub mod writes;

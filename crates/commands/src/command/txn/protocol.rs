@@ -105,6 +105,20 @@ pub enum Step {
         /// The encoded [`Part`].
         part: Payload,
     },
+    /// Like [`Step::Prepare`], for a part that the coordinator has not executed. The replica that
+    /// answers replaces OK with the part's [`Vote`](super::vote::Vote). Requires cluster version 7.
+    Execute {
+        /// The transaction.
+        txn: Txn,
+        /// The entry's timestamp.
+        timestamp: LogTime,
+        /// All keys that the part names.
+        locks: LockSet,
+        /// See [`Step::Prepare`].
+        frees: bool,
+        /// The encoded [`Part`], which has no read set.
+        part: Payload,
+    },
     /// Applies or drops the prepared writes, and releases the locks. Idempotent.
     Resolve {
         /// The transaction.
@@ -118,6 +132,7 @@ tagged!(Step, "transaction step", {
     1 => Stage { txn, number, chunk, frees }
     2 => Prepare { txn, timestamp, locks, frees, part }
     3 => Resolve { id, is_committed }
+    4 => Execute { txn, timestamp, locks, frees, part }
 });
 
 impl From<Step> for Write {

@@ -4,20 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Commit, CommitRecord, Payload, Step, Txn};
+use kontiki_commands::split::SplitBatch;
 use kontiki_commands::{Body, Plan, PlannedPart, Proposal};
 use kontiki_raft::Reason;
-use kontiki_routing::{Coordination, Failure};
+use kontiki_routing::Failure;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Index, Seq};
 use kontiki_values::Reply;
 
-use super::{Batch, CAUTIOUS_FOR, Decision, PESSIMISTIC_FOR, Phase, Planned, Setback};
+use super::locking::Locking;
+use super::{Batch, Decision, Phase, Planned, Setback};
 use crate::effect::Effect;
 use crate::group::handoff::HOLD_MAX;
 use crate::group::{Group, GroupContext};
 use crate::peer::Refusal;
 use crate::txn::messages::{LockMessageKind, Purpose, StepResult};
-use crate::txn::queue::{Lane, QueuedRequest};
+use crate::txn::queue::Lane;
 
 /// The size up to which the own payload is never staged, however small the chunks. Staging needs the
 /// request's slot, and a failure must be logged even if that has migrated.
@@ -42,6 +44,7 @@ impl Group {
         mut batch: Batch,
         plan: Plan,
         side_effects: Vec<Effect>,
+        split: Option<SplitBatch>,
         node: &mut GroupContext<'_>,
     ) {
         // If the store was already full when the execution began, it rejected individual commands.
@@ -62,17 +65,25 @@ impl Group {
         };
         let groups: Vec<GroupId> = plan.participants.keys().copied().chain([self.id]).collect();
         let (staged, involved) = (BTreeMap::new(), BTreeSet::new());
-        let mut planned = Box::new(Planned { txn, plan, staged, involved, side_effects });
+        let mut planned = Box::new(Planned { txn, plan, staged, involved, side_effects, split });
         batch
             .awaited
             .extend(groups.into_iter().filter(|it| self.stage_next(&mut planned, *it, node)));
+        if injected(InjectedBug::VoteBeforePrepare) && planned.awaits_replies() {
+            self.begin_early_dry_runs(&mut batch, &planned, node);
+        }
         batch.phase = Phase::Staging(planned);
         self.advance(batch, node);
     }
 
     /// Delays the requests that would overtake a blocked client. Returns whether there are any, in
     /// which case the others must be executed again without them.
-    fn defer_overtaking(&self, batch: &mut Batch, plan: &Plan, node: &GroupContext<'_>) -> bool {
+    pub(super) fn defer_overtaking(
+        &self,
+        batch: &mut Batch,
+        plan: &Plan,
+        node: &GroupContext<'_>,
+    ) -> bool {
         let (overtaking, mut has_deferred) = (self.overtaking_requests(plan, node), false);
         for request in &mut batch.requests {
             if overtaking.contains(&request.write.id) && node.now < request.received_at + HOLD_MAX {
@@ -85,7 +96,7 @@ impl Group {
 
     /// Sends a group the next chunk of its payload, unless the rest fits into one entry. Returns
     /// whether it has sent one.
-    fn stage_next(
+    pub(super) fn stage_next(
         &mut self,
         planned: &mut Planned,
         group: GroupId,
@@ -115,11 +126,15 @@ impl Group {
         planned.involved.extend(planned.plan.participants.keys());
         for (&group, PlannedPart { locks, slot, frees, .. }) in &planned.plan.participants {
             let (locks, part) = (locks.clone(), planned.payload(group, node.chunk_bytes));
-            let step = Step::Prepare { txn, timestamp, locks, frees: *frees, part };
+            let step = match planned.awaits_replies() && !injected(InjectedBug::VoteBeforePrepare) {
+                true => Step::Execute { txn, timestamp, locks, frees: *frees, part },
+                false => Step::Prepare { txn, timestamp, locks, frees: *frees, part },
+            };
             batch.awaited.insert(group);
             batch.leased.remove(&group);
             self.send_write(group, *slot, &step.into(), Purpose::Batch(txn.id.seq.0), node);
         }
+        batch.awaited.extend(self.begin_dry_run(&mut planned, node).then_some(self.id));
         batch.phase = Phase::Preparing(planned);
         self.advance(batch, node);
     }
@@ -137,6 +152,13 @@ impl Group {
         assert!(batch.awaited.remove(&from), "batch {number} has sent no step to group {from}");
         let setback = match result {
             StepResult::Reply(_) if matches!(batch.phase, Phase::Syncing) => None,
+            StepResult::Reply(reply)
+                if let Phase::Staging(planned) | Phase::Preparing(planned) = &mut batch.phase
+                    && planned.awaits_replies()
+                    && reply != Reply::Ok =>
+            {
+                planned.add_vote(from, &reply).err()
+            }
             StepResult::Reply(Reply::Ok) => None,
             StepResult::Reply(_) | StepResult::Returned => Some(Setback::Conflict),
             StepResult::Failed(Failure::NumberReused) => Some(Setback::Conflict),
@@ -150,7 +172,9 @@ impl Group {
         };
         let is_outvoted = injected(InjectedBug::CommitOnFirstVote) && !batch.awaited.is_empty();
         batch.setback = batch.setback.or(setback.filter(|_| !is_outvoted));
-        if let (Phase::Staging(planned), None) = (&mut batch.phase, batch.setback)
+        // A split batch stages its own part last, since that has the replies.
+        if let (Phase::Staging(planned) | Phase::Preparing(planned), None) =
+            (&mut batch.phase, batch.setback)
             && self.stage_next(planned, from, node)
         {
             batch.awaited.insert(from);
@@ -160,7 +184,7 @@ impl Group {
 
     /// Moves a batch to its next phase once all groups have answered. Aborting earlier could
     /// overtake a prepare, whose locks would then stay until they are recovered.
-    fn advance(&mut self, mut batch: Batch, node: &mut GroupContext<'_>) {
+    pub(super) fn advance(&mut self, mut batch: Batch, node: &mut GroupContext<'_>) {
         if !batch.awaited.is_empty() {
             return self.keep(batch);
         }
@@ -170,8 +194,14 @@ impl Group {
         match std::mem::replace(&mut batch.phase, Phase::Executing) {
             Phase::Syncing => self.execute(batch, node),
             Phase::Staging(planned) => self.prepare(batch, planned, node),
+            Phase::Preparing(planned) if planned.split.is_some() => {
+                self.merge_votes(batch, planned, node)
+            }
             Phase::Preparing(planned) => self.propose_commit(batch, planned, node),
-            Phase::Locking { .. } | Phase::Executing | Phase::Committing { .. } => {
+            Phase::Locking { .. }
+            | Phase::Trying { .. }
+            | Phase::Executing
+            | Phase::Committing { .. } => {
                 unreachable!("batch {} is not in a phase that awaits groups", batch.id.seq)
             }
         }
@@ -305,7 +335,7 @@ impl Group {
             match &batch.phase {
                 Phase::Committing { planned, decision: Decision::Committed, .. } => {
                     if !planned.plan.participants.is_empty() {
-                        if batch.locks.0.is_empty() {
+                        if batch.locking != Locking::Ordered && !batch.is_contended {
                             node.contention.record_commit(node.now);
                         }
                         let record = self.commit_record(planned, node);
@@ -336,28 +366,21 @@ impl Group {
         // A barrier aborts batches that have no rival, so it must not slow down the later ones.
         let has_met_barrier = node.now < self.leading.coordinator.barrier_aborts_until;
         if setback == Setback::Conflict && batch.lane == Lane::Distributed && !has_met_barrier {
-            self.leading.coordinator.pessimistic_until = node.now + PESSIMISTIC_FOR;
-            self.leading.coordinator.cautious_until = node.now + CAUTIOUS_FOR;
-            let backs_off = batch.locks.0.is_empty() && node.contention.record_conflict(node.now);
-            if backs_off && node.contention.coordination(node.now) == Coordination::SplitRuns {
-                let others =
-                    self.leading.coordinator.batches.values_mut().flat_map(|it| &mut it.requests);
-                let requests = batch
-                    .requests
-                    .iter_mut()
-                    .chain(others)
-                    .chain(self.leading.coordinator.queue.waiting_mut());
-                requests.for_each(QueuedRequest::decline_if_splittable);
+            self.leading.coordinator.record_rival(node.now);
+            if batch.locking != Locking::Ordered {
+                node.contention.record_conflict(batch.command_count(), node.now);
             }
         }
         for request in &mut batch.requests {
             match setback {
                 Setback::Conflict => request.lose(node.now),
+                Setback::Declined => {}
                 Setback::Unavailable => request.back_off(node.now),
                 // Find the request that is the cause.
                 Setback::Refused(_) => request.is_isolated = true,
             }
         }
+        self.reconsider(&mut batch, setback, node);
         match (setback, batch.requests.pop_if(|_| is_alone)) {
             (Setback::Refused(Failure::StorageFull), Some(request)) => {
                 self.leading.coordinator.queue.finish(request.write.id);
@@ -386,7 +409,7 @@ impl Group {
     pub(super) fn release(&mut self, batch: &Batch, node: &mut GroupContext<'_>) {
         self.leading.locks.release(batch.id);
         match &batch.phase {
-            Phase::Locking { .. } | Phase::Syncing | Phase::Executing => {}
+            Phase::Locking { .. } | Phase::Trying { .. } | Phase::Syncing | Phase::Executing => {}
             Phase::Committing {
                 planned,
                 decision: Decision::Unknown | Decision::Committed,

@@ -65,7 +65,7 @@ impl Decisions {
         self.deliveries.is_empty()
     }
 
-    pub(super) fn footprints(&self) -> impl Iterator<Item = &Footprint> {
+    pub(super) fn footprints(&self) -> impl Iterator<Item = &Footprint> + Clone {
         self.deliveries.values().map(|delivery| &delivery.footprint)
     }
 

@@ -1,13 +1,15 @@
-//! The coordinator: speculative execution of scripts and cross-group writes on the leader, and their
-//! two-phase commit (docs/internals/transactions.md).
+//! The coordinator: the execution of scripts and cross-group writes, and their two-phase commit
+//! (docs/internals/transactions.md).
 //!
 //! Requests run in batches ([`crate::txn::queue`]). A batch passes through these phases, and skips
 //! those that it does not need:
 //!
-//! 1. *Locking*, one group after another, if a request has lost to other writes before.
+//! 1. [`locking`], under contention: a try-lock in all groups at once, or ordered locks in one after
+//!    another.
 //! 2. *Syncing*: the local replicas of the participants catch up, which also shows that they have a
 //!    quorum. An optimistic attempt skips the participants that have just answered a step.
-//! 3. *Executing* ([`kontiki_commands::execute_batch`]), on one of the driver's threads.
+//! 3. *Executing* ([`kontiki_commands::execute_batch`]), on one of the driver's threads. A [`split`]
+//!    batch executes at its participants instead, once they have prepared.
 //! 4. *Staging* the chunks of payloads that exceed an entry.
 //! 5. *Preparing* all participants in parallel.
 //! 6. *Committing* in the own log. [`decisions`] then delivers the decision.
@@ -17,6 +19,8 @@
 
 mod commit;
 mod decisions;
+mod locking;
+mod split;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,6 +30,7 @@ use kontiki_commands::command::import::IMPORT_TIME;
 use kontiki_commands::command::txn::locks::{Footprint, LockSet};
 use kontiki_commands::command::txn::protocol::Txn;
 use kontiki_commands::command::{Read, Write};
+use kontiki_commands::split::SplitBatch;
 use kontiki_commands::{Execution, Plan, SpeculationFailure, TxnId};
 use kontiki_routing::{Failure, RETENTION_MILLIS, RequestBody, SessionWrite};
 use kontiki_types::injection::{InjectedBug, injected};
@@ -38,11 +43,10 @@ use kontiki_values::Reply;
 use super::admission::decode;
 use super::{Group, GroupContext};
 use crate::effect::{Effect, ScriptTrace, TimeClass};
-use crate::txn::messages::{
-    LockMessage, LockMessageKind, Purpose, StepResult, StepTicket, TxnOutput,
-};
+use crate::txn::messages::{Purpose, StepResult, StepTicket, TxnOutput};
 use crate::txn::queue::{Expiry, Lane, QueuedRequest, RequestQueue, Schedule};
 use decisions::Decisions;
+use locking::Locking;
 
 /// The time limit of one execution of a script.
 pub(crate) const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,13 +60,15 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which lock requests are repeated and their leases renewed.
 const RENEW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long distributed batches lock their keys first after one has failed validation.
-const PESSIMISTIC_FOR: Duration = Duration::from_millis(100);
+/// How long speculated batches try their locks first, after a conflict or a refusal. Their grants
+/// wait for earlier entries, so unlike those of split batches they cost a consensus round.
+const CONTENDED_FOR: Duration = Duration::from_secs(1);
 
 /// How long a participant's answer to a step makes syncing with it unnecessary.
 const SYNCED_FOR: Duration = Duration::from_millis(20);
 
-/// How long all batches sync after one has failed validation, perhaps because of a stale replica.
+/// How long all batches sync after a conflict or a refusal, since a replica may have been stale. Split
+/// batches try their locks instead.
 const CAUTIOUS_FOR: Duration = Duration::from_secs(10);
 
 /// How long after a step of a snapshot barrier a batch's conflict is attributed to that barrier.
@@ -89,6 +95,7 @@ struct Batch {
     requests: Vec<QueuedRequest>,
     /// The keys that the requests are known to use.
     footprint: Footprint,
+    locking: Locking,
     /// The locks to take before executing. Empty for an optimistic attempt.
     locks: Footprint,
     /// The groups whose leaders have been asked for locks, and must hear renewals.
@@ -101,9 +108,15 @@ struct Batch {
     setback: Option<Setback>,
     /// Whether the store was full when the execution began.
     was_full: bool,
+    /// Whether its try-lock has cut most of its commands.
+    is_contended: bool,
 }
 
 impl Batch {
+    fn is_split(&self) -> bool {
+        self.requests.first().is_some_and(|request| request.split.is_some())
+    }
+
     fn is_import(&self) -> bool {
         self.requests.first().is_some_and(|request| request.is_import)
     }
@@ -138,6 +151,8 @@ struct Planned {
     /// The groups that may have stored something for the transaction.
     involved: BTreeSet<GroupId>,
     side_effects: Vec<Effect>,
+    /// The votes of a split batch, until they are merged into the plan.
+    split: Option<SplitBatch>,
 }
 
 #[derive(Debug)]
@@ -146,6 +161,11 @@ enum Phase {
     Locking {
         group: GroupId,
         heard_at: Instant,
+    },
+    /// Waiting for the grants of a try-lock, each since its leader's last answer.
+    Trying {
+        heard_at: BTreeMap<GroupId, Instant>,
+        refused: Footprint,
     },
     Syncing,
     Executing,
@@ -173,6 +193,8 @@ enum Decision {
 enum Setback {
     /// The batch conflicts with another write.
     Conflict,
+    /// A split batch must be speculated, because of its cost or of an expiry.
+    Declined,
     /// A group has not answered, or a log has no room.
     Unavailable,
     /// A participant will not accept it.
@@ -189,9 +211,11 @@ pub(super) struct Coordinator {
     /// The sequence numbers of steps: the last one, and those that are unanswered.
     last_step: u64,
     unanswered: BTreeSet<u64>,
-    pessimistic_until: Instant,
+    contended_until: Instant,
     cautious_until: Instant,
     barrier_aborts_until: Instant,
+    /// The end of the period in which all requests are speculated, after a split batch was declined.
+    speculate_until: Instant,
     /// The time of each participant's last answer to a step.
     answered_at: BTreeMap<GroupId, Instant>,
     /// Whether something has changed that may let a batch start.
@@ -223,9 +247,23 @@ impl Coordinator {
         self.decisions.scan_at()
     }
 
+    /// Records a conflict or a refusal, which makes the next batches try their locks first.
+    fn record_rival(&mut self, now: Instant) {
+        (self.contended_until, self.cautious_until) = (now + CONTENDED_FOR, now + CAUTIOUS_FOR);
+    }
+
     fn is_synced(&self, group: GroupId, now: Instant) -> bool {
         now >= self.cautious_until
             && self.answered_at.get(&group).is_some_and(|at| now < *at + SYNCED_FOR)
+    }
+
+    /// Returns the keys of the cross-group batches that are on their way to a decision, or past it.
+    fn committing_footprints(&self) -> impl Iterator<Item = &Footprint> + Clone {
+        let is_committing = |batch: &&Batch| {
+            batch.lane == Lane::Distributed && !matches!(batch.phase, Phase::Locking { .. })
+        };
+        let batches = self.batches.values().filter(is_committing);
+        batches.map(|batch| &batch.footprint).chain(self.decisions.footprints())
     }
 
     fn has_room(&self, lane: Lane) -> bool {
@@ -240,8 +278,10 @@ impl Coordinator {
                 Lane::Local => count(lane, is_running) == 0,
                 Lane::Blocked => true,
                 Lane::Distributed => {
-                    count(lane, |phase| matches!(phase, Phase::Syncing | Phase::Executing)) == 0
-                        && count(lane, is_running) < DISTRIBUTED_MAX
+                    let is_starting = |phase: &Phase| {
+                        matches!(phase, Phase::Trying { .. } | Phase::Syncing | Phase::Executing)
+                    };
+                    count(lane, is_starting) == 0 && count(lane, is_running) < DISTRIBUTED_MAX
                 }
                 Lane::Slow => count(lane, |_| true) < SLOW_MAX,
             }
@@ -266,17 +306,22 @@ impl Group {
                 |batch: &&Batch| batch.lane != Lane::Slow || !batch.locks.0.is_empty();
             let active = coordinator.batches.values().filter(is_exclusive);
             let active = active.map(|batch| &batch.footprint);
+            let may_distribute = coordinator.has_room(Lane::Distributed)
+                && !queue.awaits_hot_keys(coordinator.committing_footprints());
             let next = queue.next_batch(&Schedule {
                 own: self.id,
                 now: node.now,
                 active: active.chain(coordinator.decisions.footprints()).collect(),
-                has_room: &|lane| coordinator.has_room(lane),
+                has_room: &|lane| match lane {
+                    Lane::Distributed => may_distribute,
+                    lane => coordinator.has_room(lane),
+                },
                 is_held: &|locks| self.leading.locks.is_held(locks),
             });
             self.leading.coordinator.queue = queue;
             let Some((lane, requests)) = next else { break };
             let batch = self.new_batch(lane, requests, node);
-            self.lock_next(batch, None, node);
+            self.begin_locking(batch, node);
         }
         // Only a waiting request starts a probe, so runs are declined afterwards.
         self.probe_suspects(node);
@@ -303,27 +348,22 @@ impl Group {
         requests: Vec<QueuedRequest>,
         node: &GroupContext<'_>,
     ) -> Batch {
-        let (mut footprint, mut locks) = (Footprint::default(), Footprint::default());
+        let mut footprint = Footprint::default();
         requests.iter().for_each(|request| footprint.extend(&request.footprint));
-        let is_pessimistic = lane == Lane::Blocked
-            || lane == Lane::Distributed && node.now < self.leading.coordinator.pessimistic_until
-            || requests.iter().any(|request| request.conflicts > 0)
-            || footprint.0.values().any(|locks| *locks == LockSet::Group);
-        if is_pessimistic {
-            requests.iter().for_each(|request| locks.extend(&request.locks()));
-        }
         Batch {
             id: self.next_txn_id(),
             lane,
             requests,
             footprint,
-            locks,
+            locking: Locking::None,
+            locks: Footprint::default(),
             leased: BTreeSet::new(),
             renewed_at: node.now,
             phase: Phase::Syncing,
             awaited: BTreeSet::new(),
             setback: None,
             was_full: false,
+            is_contended: false,
         }
     }
 
@@ -342,23 +382,16 @@ impl Group {
         ClientId { incarnation: Incarnation(self.term.0), boot: self.id.0, connection }
     }
 
-    /// Requests the locks of the group after `granted`, or moves on once all are held.
-    fn lock_next(
-        &mut self,
-        mut batch: Batch,
-        granted: Option<GroupId>,
-        node: &mut GroupContext<'_>,
-    ) {
-        if let Some(&group) = batch.locks.0.keys().find(|group| Some(**group) > granted) {
-            batch.phase = Phase::Locking { group, heard_at: node.now };
-            batch.leased.insert(group);
-            self.request_locks(&batch, group, node);
-            return self.keep(batch);
-        }
+    /// Syncs with the participants of a batch that holds its locks, or executes it if it need not.
+    fn sync(&mut self, mut batch: Batch, node: &mut GroupContext<'_>) {
         batch.phase = Phase::Syncing;
-        let may_skip = batch.lane == Lane::Distributed && batch.locks.0.is_empty();
-        let must_sync =
-            |group: &GroupId| !may_skip || !self.leading.coordinator.is_synced(*group, node.now);
+        let must_sync = |group: &GroupId| match batch.locking {
+            Locking::None if batch.lane == Lane::Distributed => {
+                !self.leading.coordinator.is_synced(*group, node.now)
+            }
+            // A split batch reads no local replica, and its groups have just answered.
+            _ => !batch.is_split(),
+        };
         batch.awaited = batch.footprint.others(self.id).filter(must_sync).collect_btree();
         if batch.awaited.is_empty() {
             return self.execute(batch, node);
@@ -369,44 +402,13 @@ impl Group {
         self.keep(batch);
     }
 
-    fn request_locks(&self, batch: &Batch, group: GroupId, node: &mut GroupContext<'_>) {
-        let locks = batch.locks.0.get(&group).cloned().unwrap_or_default();
-        self.send_lock_message(batch.id, group, LockMessageKind::Acquire(locks), node);
-    }
-
-    fn send_lock_message(
-        &self,
-        id: TxnId,
-        group: GroupId,
-        kind: LockMessageKind,
-        node: &mut GroupContext<'_>,
-    ) {
-        let message = LockMessage { coordinator: self.id, group, id, kind };
-        node.txn_outputs.push_back(TxnOutput::ToLeader(message));
-    }
-
-    /// Handles a leader's reply to a request for locks.
-    pub(crate) fn on_lock_reply(&mut self, message: LockMessage, node: &mut GroupContext<'_>) {
-        let LockMessage { group, id, kind, .. } = message;
-        let Some(batch) = self.leading.coordinator.batches.get_mut(&id.seq.0) else { return };
-        if batch.id != id
-            || !matches!(batch.phase, Phase::Locking { group: next, .. } if next == group)
-        {
-            return;
-        }
-        batch.phase = Phase::Locking { group, heard_at: node.now };
-        if let LockMessageKind::Granted(time) = kind
-            && let Some(batch) = self.leading.coordinator.batches.remove(&id.seq.0)
-        {
-            self.clock.advance(node.now, time);
-            self.lock_next(batch, Some(group), node);
-        }
-    }
-
     fn execute(&mut self, mut batch: Batch, node: &mut GroupContext<'_>) {
         // An upgrade may have been proposed while the batch waited for other groups.
         if !self.may_execute() {
             return self.abort(batch, Setback::Conflict, node);
+        }
+        if batch.is_split() {
+            return self.begin_split_commit(batch, node);
         }
         (batch.phase, batch.was_full) = (Phase::Executing, node.is_store_full);
         let time_class = match batch.lane {
@@ -485,7 +487,7 @@ impl Group {
                     // Log time keeps running during an import.
                     plan.timestamp = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
                 }
-                self.begin_commit(batch, plan, side_effects, node);
+                self.begin_commit(batch, plan, side_effects, None, node);
             }
             None => self.abort(batch, Setback::Conflict, node),
         }
@@ -589,10 +591,9 @@ impl Group {
         }
         self.leading.locks.expire(node.now);
         for (_, mut batch) in std::mem::take(&mut self.leading.coordinator.batches) {
-            if let Phase::Locking { group, heard_at } = batch.phase
-                && node.now.since(heard_at) >= STEP_TIMEOUT
-            {
-                self.leading.coordinator.queue.suspect(group);
+            let silent = batch.silent_leaders(node.now);
+            if !silent.is_empty() {
+                silent.into_iter().for_each(|group| self.leading.coordinator.queue.suspect(group));
                 self.abort(batch, Setback::Unavailable, node);
                 continue;
             }
@@ -644,8 +645,8 @@ impl Group {
         let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
         let now = self.leading.locks.frozen_time().unwrap_or(now);
         let mut batch = self.new_batch(Lane::Blocked, vec![request], node);
-        (batch.locks, batch.footprint) = Default::default();
-        self.begin_commit(batch, Plan::answering(&write, reply, now), Vec::new(), node);
+        batch.footprint = Footprint::default();
+        self.begin_commit(batch, Plan::answering(&write, reply, now), Vec::new(), None, node);
     }
 
     /// Aborts the batches that cannot commit anymore. Must be called before

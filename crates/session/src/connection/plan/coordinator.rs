@@ -9,6 +9,14 @@ use kontiki_types::{GroupId, NodeId, Slot};
 /// The number of groups from which a write is worth a coordinator that has none of its keys.
 const OUTSIDE_GROUPS_MIN: usize = 3;
 
+/// The groups from which a gateway takes a write's coordinator, if it can.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PreferredCoordinator {
+    LedBy(NodeId),
+    /// The owner of the first slot.
+    FirstGroup,
+}
+
 /// The groups that a write involves.
 #[derive(Debug, Default)]
 pub(super) struct Participants {
@@ -36,27 +44,33 @@ impl Participants {
             .all(|(group, _)| group.is_some_and(|it| routing.group_fault(it).is_none()))
     }
 
-    /// Returns a slot of a group that `gateway` leads if there is a suitable one, and otherwise of
-    /// the lowest group.
+    /// Returns a slot of a `preferred` group if there is a suitable one, and otherwise of the
+    /// write's lowest group.
     pub(super) fn coordinator_slot(
         &self,
-        gateway: Option<NodeId>,
+        preferred: Option<PreferredCoordinator>,
         routing: &RoutingTable,
     ) -> Option<Slot> {
         let &(_, lowest) = self.groups.first()?;
-        let is_led = |group: Option<GroupId>| {
-            gateway.is_some()
-                && group.is_some_and(|it| {
-                    routing.leader(it) == gateway && routing.group_fault(it).is_none()
-                })
+        let Some(preferred) = preferred else { return Some(lowest) };
+        let is_preferred = |group: Option<GroupId>| {
+            let is_named = |group| match preferred {
+                PreferredCoordinator::LedBy(node) => routing.leader(group) == Some(node),
+                PreferredCoordinator::FirstGroup => routing.owner(Slot::default()) == Some(group),
+            };
+            group.is_some_and(|it| is_named(it) && routing.group_fault(it).is_none())
         };
-        let inside = self.groups.iter().find(|(group, _)| is_led(*group)).map(|(_, slot)| *slot);
+        let inside =
+            self.groups.iter().find(|(group, _)| is_preferred(*group)).map(|(_, slot)| *slot);
         let outside = || {
-            let configuration = routing
-                .configuration
-                .as_ref()
-                .filter(|_| self.groups.len() >= OUTSIDE_GROUPS_MIN)?;
-            let (first, last, _) = configuration.runs().find(|(.., owner)| is_led(*owner))?;
+            let groups_min = match preferred {
+                PreferredCoordinator::LedBy(_) => OUTSIDE_GROUPS_MIN,
+                // Any other coordinator would compete for the hot keys.
+                PreferredCoordinator::FirstGroup => 2,
+            };
+            let configuration =
+                routing.configuration.as_ref().filter(|_| self.groups.len() >= groups_min)?;
+            let (first, last, _) = configuration.runs().find(|(.., owner)| is_preferred(*owner))?;
             // A fixed slot would look hot to the balancer.
             Slot::new(first.get() + lowest.get() % (last.get() - first.get() + 1))
         };

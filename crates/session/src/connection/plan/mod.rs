@@ -25,6 +25,7 @@ use crate::connection::operation::{
 };
 use crate::connection::reply::errors::error;
 use coordinator::Participants;
+pub(crate) use coordinator::PreferredCoordinator;
 
 /// An execution strategy.
 #[derive(Debug)]
@@ -68,10 +69,8 @@ pub(crate) struct RequestPlanner<'a> {
     pub(crate) entry_bytes: usize,
     /// The maximum size of a reply.
     pub(crate) reply_bytes: usize,
-    /// The gateway, if a group that it leads should coordinate.
-    pub(crate) coordinator: Option<NodeId>,
-    /// Whether short runs are split by group, to avoid conflicts.
-    pub(crate) splits_runs: bool,
+    /// The coordinator of a write, if not the lowest of its groups.
+    pub(crate) coordinator: Option<PreferredCoordinator>,
 }
 
 impl RequestPlanner<'_> {

@@ -5,7 +5,6 @@ use std::collections::vec_deque::Iter;
 use kontiki_commands::command::functions::{accesses_system_key, libraries_of};
 use kontiki_commands::command::scripts::{self, Eval};
 use kontiki_commands::command::{Parsed, run};
-use kontiki_routing::Coordination;
 use kontiki_types::Slot;
 
 use super::RequestPlanner;
@@ -117,12 +116,8 @@ impl RequestPlanner<'_> {
         for waiting in commands.clone() {
             waiting.each_slot(|slot| participants.add(slot, routing));
         }
-        // Commands that span groups need a coordinator anyway, and are cheaper together.
-        let is_split = participants.pieces <= PIECES_MAX
-            || self.splits_runs
-                && participants.pieces <= Coordination::PIECES_MAX
-                && commands.clone().all(|it| it.group(routing).is_some());
-        if !is_split && self.may_span && participants.are_available(routing) {
+        if participants.pieces > PIECES_MAX && self.may_span && participants.are_available(routing)
+        {
             return Some((
                 commands.count(),
                 participants.coordinator_slot(self.coordinator, routing)?,

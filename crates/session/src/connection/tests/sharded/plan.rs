@@ -20,7 +20,6 @@ fn strategy(request: &str, routing: &RoutingTable, may_span: bool) -> &'static s
         entry_bytes: 256,
         reply_bytes: usize::MAX,
         coordinator: None,
-        splits_runs: false,
     };
     let plan = match request.ends_with(';') {
         true => planner.alone(Parsed::Write(exec(Vec::new(), commands)), None),
@@ -90,7 +89,6 @@ fn leader_executes_whole_keyspace_transactions_of_one_group() {
             entry_bytes: 256,
             reply_bytes: usize::MAX,
             coordinator: None,
-            splits_runs: false,
         };
         match planner.alone(Parsed::Write(exec(Vec::new(), vec![parse(&args, 0).unwrap()])), None) {
             Plan::SingleGroup(Parsed::Write(write), _) => needs_leader(&write),

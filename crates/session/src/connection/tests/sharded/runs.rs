@@ -171,16 +171,16 @@ fn backlog_is_bounded_by_the_write_in_flight() {
 }
 
 #[test]
-fn coordination_chooses_the_group_and_splits_only_runs() {
-    use Coordination::{Gateway, LowestGroup, SplitRuns};
+fn coordination_chooses_the_group() {
+    use Coordination::{FirstGroup, Gateway, LowestGroup};
     const SETS: &str = "SET c 1; SET b 1; SET a 1";
     for (coordination, pipeline, slot, keys) in [
         (LowestGroup, SETS, B, 3),
         (Gateway, SETS, A, 3),
-        (SplitRuns, SETS, C, 1),
+        (FirstGroup, SETS, B, 3),
         (Gateway, "MSET b 1 a 1", A, 2),
         (Gateway, "MSET c 1 b 1", B, 2),
-        (SplitRuns, "SET c 1; MSET a 1 b 1", B, 3),
+        (FirstGroup, "MSET c 1 a 1", C % 5461, 2),
     ] {
         let host =
             FakeHost { coordination, routing_table: routing_table([2, 3, 1]).into(), ..host() };
