@@ -18,6 +18,7 @@ mod progress;
 mod record;
 mod register;
 mod replicated;
+mod round;
 mod run;
 mod savepoint;
 mod sizes;

@@ -258,7 +258,7 @@ injected_bugs! {
         "The coordinator commits if any participant has voted to.";
     WaitingReadPassesLock "waiting-read-passes-lock"
         "A read that has waited once ignores the lock that it was waiting for.";
-    // Try-locks, and execution at the participants.
+    // Try-locks, execution at the participants, and write rounds.
     TryLockWaits "try-lock-waits"
         "A try-lock waits for the keys that are held, although it holds others in other groups.";
     TryLockOvertakes "try-lock-overtakes"
@@ -266,13 +266,17 @@ injected_bugs! {
     CutKeepsSuffix "cut-keeps-suffix"
         "A run skips its command with a refused key, and executes the later ones.";
     DeclineUnlogged "decline-unlogged"
-        "A coordinator declines a run without logging the empty prefix.";
+        "A gateway regroups a refused run before its empty prefix is logged, while a copy is waiting.";
     GrantReplacesCheck "grant-replaces-check"
         "A prepare after a try-lock does not check that its keys are unlocked.";
     VoteBeforePrepare "vote-before-prepare"
         "A participant computes its replies before it has applied its prepare.";
     VoteOutlivesExpiry "vote-outlives-expiry"
         "A batch commits although a group's log time has reached an expiry that it saw in the future.";
+    RoundWaitsForMember "round-waits-for-member"
+        "A write round waits for the locked key of one member.";
+    MemberLeavesEarly "member-leaves-early"
+        "The members of a write round are sent alone if its verdict is late.";
     // The hand-overs between a node's threads.
     InlineOvertakes "inline-overtakes"
         "Inline results overtake those of the apply thread, and a coordinator takes a missing result for an abort.";
@@ -388,9 +392,9 @@ impl InjectedBug {
         self as u8 >= Self::SlotsUncounted as u8 && self as u8 <= Self::WaitingReadPassesLock as u8
     }
 
-    /// Returns whether the bug is in try-locks, or in the execution at the participants.
-    pub const fn affects_split_requests(self) -> bool {
-        self as u8 >= Self::TryLockWaits as u8 && self as u8 <= Self::VoteOutlivesExpiry as u8
+    /// Returns whether the bug is in try-locks, the execution at the participants, or write rounds.
+    pub const fn affects_batching(self) -> bool {
+        self as u8 >= Self::TryLockWaits as u8 && self as u8 <= Self::MemberLeavesEarly as u8
     }
 
     /// Returns whether the bug is in a hand-over between a node's threads.

@@ -14,7 +14,7 @@
 //! | `numeric`, `glob`, `framework` | the building blocks of a command |
 //! | `slot_ranges`, `txn` | per-group parts of keyspace commands; two-phase commit steps |
 //! | `generic`, `types`, `scripting` | the commands |
-//! | `run`, `probe`, `staging` | a pipeline's commands as one request; a write as a read; staged loading of large values |
+//! | `run`, `round`, `probe`, `staging` | a pipeline's commands, or several connections' writes, as one request; a write as a read; staged loading of large values |
 //! | `keyspace_read` | the steps of an atomic `KEYS` or `DBSIZE` across groups |
 //! | `settings`, `record` | the cluster-wide settings, and the record that holds them with the users |
 //! | `table` | lookup by name and by log tag, and parsing |
@@ -52,6 +52,7 @@ pub mod keyspace_read;
 pub(crate) mod numeric;
 pub mod probe;
 pub mod record;
+pub mod round;
 pub mod run;
 pub mod scripting;
 pub(crate) mod server;

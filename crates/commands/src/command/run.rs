@@ -200,7 +200,14 @@ impl WriteCommand for WriteRun {
     }
 
     fn only_frees(&self, now: LogTime) -> bool {
-        self.commands.0.iter().all(|command| match command {
+        self.commands.only_free(now)
+    }
+}
+
+impl RunCommands {
+    /// Returns whether every command [only frees](Write::only_frees) space, or reads.
+    pub(crate) fn only_free(&self, now: LogTime) -> bool {
+        self.0.iter().all(|command| match command {
             Parsed::Read(_) => true,
             Parsed::Write(write) => write.only_frees(now),
         })

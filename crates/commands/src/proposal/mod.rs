@@ -12,6 +12,7 @@ use kontiki_values::layout::read_cluster_version;
 use crate::ScriptEffects;
 use crate::budget::Budget;
 use crate::command::generic::dump::LargeRestore;
+use crate::command::round::WriteRound;
 use crate::command::run::WriteRun;
 use crate::command::scripting::scripts;
 use crate::command::txn::protocol::{Commit, Step, TxnId};
@@ -330,6 +331,17 @@ impl Proposal {
     /// Returns whether an encoded proposal is a [`WriteRun`].
     pub fn is_run(encoded: &[u8]) -> bool {
         encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).and_then(WriteRun::flags).is_some()
+    }
+
+    /// Returns whether an encoded proposal is a [`WriteRound`].
+    pub fn is_round(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(WriteRound::is_encoded)
+    }
+
+    /// Returns `false` if no [`WriteRound`] can take an encoded proposal.
+    #[inline]
+    pub fn may_join_round(encoded: &[u8]) -> bool {
+        encoded.get(1) == Some(&WRITE) && encoded.get(COMMAND..).is_some_and(WriteRound::may_admit)
     }
 
     /// Returns whether an encoded proposal is a client's write, unlike a transaction step or a

@@ -1,6 +1,7 @@
 //! The replicated state that is kept in memory, and the admission checks that depend on it alone.
 
 use kontiki_commands::command::import::{self, IMPORT_TIME, ImportFence, RaiseImportEpoch};
+use kontiki_commands::command::round::WriteRound;
 use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Reads, Txn};
@@ -79,7 +80,8 @@ impl ReplicatedState {
     /// conflicting lock.
     pub(crate) fn blocking_slot_of_write(&self, slot: Slot, write: &Write) -> Option<Closed> {
         let ownership = self.ownership.as_ref()?;
-        if matches!(write, Write::Ownership { .. }) {
+        // A round skips the members that are blocked, and its record belongs to no slot.
+        if matches!(write, Write::Ownership { .. }) || write.data::<WriteRound>().is_some() {
             return None;
         }
         // A run ends before a key that it cannot access, and a retry needs only its record.

@@ -40,7 +40,7 @@ impl<S: Store> Machine<S> {
         Ok(prefix.into_reply())
     }
 
-    fn write_in_run(&mut self, write: &Write) -> Result<Option<Reply>, MachineError> {
+    pub(super) fn write_in_run(&mut self, write: &Write) -> Result<Option<Reply>, MachineError> {
         if write.covers_keyspace() || !self.has_valid_keys(write) {
             return Ok(None);
         }

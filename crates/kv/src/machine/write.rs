@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kontiki_commands::budget::{Budget, reply_weight};
 use kontiki_commands::command::Write;
 use kontiki_commands::command::import::{IMPORT_TIME, ImportFence};
+use kontiki_commands::command::round::WriteRound;
 use kontiki_commands::command::txn::protocol::{Control, Step};
 use kontiki_commands::key_rules::{KEY_BYTES_MAX, RESERVED, STORED_KEY_BYTES_MAX};
 use kontiki_commands::{STALE_RIGHTS, WriteRequest};
@@ -67,7 +68,8 @@ impl<S: Store> Machine<S> {
         if injected(InjectedBug::RecordsBySeqAlone) {
             id = ClientId { connection: 0, ..id };
         }
-        let digest = hash64(0, &request.command);
+        let is_round = write.data::<WriteRound>().is_some();
+        let digest = if is_round { WriteRound::DIGEST } else { hash64(0, &request.command) };
         let (rejection, raised_low) = self.admit(id, &request, digest, false)?;
         if let Some(verdict) = rejection {
             // A retried pipeline recalls all its replies, which must not pile up in one batch.
@@ -96,6 +98,7 @@ impl<S: Store> Machine<S> {
         let before = changes(self);
         let reply = match self.state.tables.record.refuses(request.precondition) {
             true => Ok(STALE_RIGHTS),
+            false if let Some(round) = write.data() => self.apply_round(round, id),
             false => self.execute(write, budget),
         };
         if changes(self) == before {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_commands::AccessMut as _;
+use kontiki_commands::command::round::WriteRound;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::encoding::{BadBytes, Cursor};
@@ -302,6 +303,9 @@ impl<S: Store> Batch<'_, S> {
         let first = slots.first().copied().unwrap_or_default();
         let mut rows = Vec::new();
         for (id, client) in self.tables.clients.sorted() {
+            if WriteRound::is_client(id) {
+                continue;
+            }
             if let Some((low, until)) = client.low_mark(now) {
                 let mut row = Vec::new();
                 put_low(&mut row, low, until);

@@ -21,6 +21,7 @@ mod participant;
 mod recency;
 mod register;
 mod replay;
+mod rounds;
 mod runs;
 mod speculation;
 mod split;

@@ -9,6 +9,7 @@ use kontiki_values::Reply;
 
 use crate::control::ReconcilerCall;
 use crate::peer::ForwardedId;
+use crate::routing::write_rounds::Round;
 use crate::txn::messages::StepTicket;
 
 /// The recipient of an answer to an internal request.
@@ -28,6 +29,7 @@ pub(super) enum InternalCaller {
     Coordinator(GroupId, StepTicket),
     /// The write probe with this batch id, whose read set this group validates.
     Validation(u64, GroupId),
+    WriteRound(Round),
     Reconciler(ReconcilerCall),
     Libraries(LibraryRead),
 }

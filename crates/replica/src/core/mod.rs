@@ -23,6 +23,7 @@ mod routing;
 mod tests;
 mod txn;
 mod write_probes;
+mod write_rounds;
 
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
@@ -54,7 +55,7 @@ use crate::peer::{
 use crate::record::{EffectiveSettings, GossipedSettings, RecordCache};
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
 use crate::routed_request::{Returned, Routed};
-use crate::routing::{Forwarder, ReplyWindows, Router, WriteBatcher};
+use crate::routing::{Forwarder, ReplyWindows, Router, WriteBatcher, WriteRounds};
 use crate::txn::contention::Contention;
 use crate::txn::messages::TxnOutput;
 use internal::InternalRequests;
@@ -146,6 +147,7 @@ pub struct Core {
 
     // Requests.
     batcher: WriteBatcher<Routed>,
+    write_rounds: WriteRounds,
     contention: Contention,
     libraries: LibraryReads,
     write_probes: write_probes::WriteProbes,
@@ -200,6 +202,7 @@ impl Core {
             catch_up: CatchUp::default(),
             drain: Drain::default(),
             batcher: WriteBatcher::new(),
+            write_rounds: WriteRounds::default(),
             contention: Contention::default(),
             libraries: LibraryReads::default(),
             write_probes: BTreeMap::new(),
@@ -406,6 +409,7 @@ impl Core {
             self.report_load();
             self.gossip_usage();
             self.upgrade_cluster_version();
+            self.enable_write_rounds();
             self.refresh_settings();
         }
     }
@@ -454,6 +458,7 @@ impl Core {
         if !self.batcher.is_holding(self.context.now) {
             self.release_writes();
         }
+        self.send_write_rounds();
         // Flushing a group can return requests, and rerouting those can dirty other groups.
         while let Some(dirty) = self.context.replicas.take_dirty() {
             for &group in &dirty {
@@ -473,7 +478,9 @@ impl Core {
             self.context.effects.get(recorded..).unwrap_or_default(),
             self.context.now,
         );
-        self.batcher.start_round(self.context.replicas.pending_writes(), self.context.now);
+        let pending =
+            self.context.replicas.pending_writes() + self.write_rounds.members_in_flight();
+        self.batcher.start_round(pending, self.context.now);
         self.send_frames();
         std::mem::swap(&mut self.context.effects, effects);
     }

@@ -92,11 +92,15 @@ impl Core {
                 let bytes = write.proposal.len();
                 return self.batcher.hold(routed, bytes);
             }
-            // No write overtakes a held one.
+            // No write overtakes a held one, and only another client's overtakes a round.
             self.release_writes();
             if is_batched {
                 self.batcher.record_write(caller);
             }
+            if !caller.is_in_event_loop() {
+                return self.route_write(routed);
+            }
+            self.send_write_rounds();
         }
         self.route(routed);
     }
@@ -107,7 +111,7 @@ impl Core {
         if self.batcher.has_held() {
             for routed in self.batcher.release() {
                 self.batcher.record_write(routed.caller);
-                self.route(routed);
+                self.route_write(routed);
             }
         }
     }
@@ -261,6 +265,7 @@ impl Core {
             Some(InternalCaller::Validation(batch, group)) => {
                 self.on_validation(batch, group, answer)
             }
+            Some(InternalCaller::WriteRound(round)) => self.on_round_answer(round, answer),
             Some(InternalCaller::Libraries(purpose)) => self.on_library_answer(purpose, answer),
         }
     }
@@ -331,8 +336,8 @@ impl Core {
                     };
                     return self.context.frames.to(node).answer(forwarded_id, &answer);
                 }
-                Some(cache @ InternalCaller::Libraries(_)) => {
-                    self.internal.insert(routed.caller.ticket, cache);
+                Some(kept @ (InternalCaller::Libraries(_) | InternalCaller::WriteRound(_))) => {
+                    self.internal.insert(routed.caller.ticket, kept);
                 }
                 Some(InternalCaller::Probe(caller, to)) => {
                     routed.caller = caller;

@@ -199,12 +199,16 @@ impl Core {
     }
 
     fn hint_no_effect(&mut self, caller: Caller, client: ClientId) {
-        // Only a Redis connection writes under an id that names it.
-        let is_connection = client.incarnation == self.context.nodes.me().incarnation
-            && client.connection == caller.connection
-            && !caller.is_in_event_loop();
-        if is_connection {
+        if self.is_own_connection(caller, client) {
             self.answer(caller.no_effect_hint(), Response::Reply(Reply::Nil));
         }
+    }
+
+    /// Returns whether a write comes from a Redis connection of this node. Only those write under an
+    /// id that names them.
+    pub(super) fn is_own_connection(&self, caller: Caller, client: ClientId) -> bool {
+        client.incarnation == self.context.nodes.me().incarnation
+            && client.connection == caller.connection
+            && !caller.is_in_event_loop()
     }
 }

@@ -1,12 +1,13 @@
 //! The leader's admission of writes: to the log, to the lock queue, or to the coordinator.
 
 use bytes::Bytes;
-use kontiki_commands::command::Write;
 use kontiki_commands::command::import::is_import;
 use kontiki_commands::command::keyspace_read::AdvanceTime;
+use kontiki_commands::command::round::WriteRound;
 use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::txn::locks::{Footprint, LockSet};
 use kontiki_commands::command::txn::protocol::{Control, Step};
+use kontiki_commands::command::{Parsed, Write};
 use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_raft::Reason;
 use kontiki_types::injection::{InjectedBug, injected};
@@ -40,7 +41,8 @@ impl Group {
         let is_plain = !is_script
             && !is_large
             && node.configuration.is_none()
-            && !self.leading.has_transactions();
+            && !self.leading.has_transactions()
+            && !(node.is_store_full && Proposal::is_round(&queued.proposal));
         let has_blocked_clients = self.has_blocked_clients(node);
         if is_plain && !has_blocked_clients || !self.is_leader() {
             return Admission::Propose(queued.proposal, None);
@@ -53,6 +55,12 @@ impl Group {
         };
         if let Write::Txn { step } = write {
             return self.admit_step(*step, request, queued.proposal, node);
+        }
+        if let Some(round) = write.data()
+            && !injected(InjectedBug::RoundWaitsForMember)
+        {
+            let shortened = self.skip_waiting_members(round, request, node);
+            return Admission::Propose(shortened.unwrap_or(queued.proposal), None);
         }
         if let Some(&AdvanceTime { to }) = write.data() {
             return Admission::Propose(queued.proposal, Some(to));
@@ -79,6 +87,29 @@ impl Group {
             return Admission::Queued;
         }
         self.admit_write(queued, &request, write, node)
+    }
+
+    /// Returns the proposal of a round without the members that would have to wait or be refused, if
+    /// there are any. Their gateway sends them alone once it has the round's logged verdict.
+    fn skip_waiting_members(
+        &mut self,
+        round: &WriteRound,
+        request: WriteRequest,
+        node: &mut GroupContext<'_>,
+    ) -> Option<Bytes> {
+        let (has_blocked_clients, mut shortened) = (self.has_blocked_clients(node), None);
+        for (position, command) in round.commands.0.iter().enumerate() {
+            let Parsed::Write(write) = command else { continue };
+            let mut must_skip = node.is_store_full;
+            write.each_key(&mut |key| {
+                must_skip |= self.leading.locks.is_key_held(key) || self.throttle.limits(key);
+            });
+            if must_skip || has_blocked_clients && !self.passes_handoffs(write, node) {
+                let round: &mut WriteRound = shortened.get_or_insert_with(|| round.clone());
+                round.commands.0[position] = WriteRound::SKIPPED;
+            }
+        }
+        Some(with_command(request, &shortened?.into()))
     }
 
     /// Mirrors a step of a snapshot barrier in the lock table, so that writes wait there instead of
@@ -174,10 +205,8 @@ impl Group {
             Step::Prepare { txn, .. } | Step::Execute { txn, .. } => {
                 // Vote to abort: log an empty write under the request's id, whose reply is not OK.
                 self.leading.locks.release(txn.id);
-                let mut command = Vec::new();
-                Write::Exec { watched: Vec::new(), commands: Vec::new() }.encode(&mut command);
-                let request = WriteRequest { command: command.into(), ..request };
-                return Admission::Propose(Proposal::write(LogTime(0), request).to_bytes(), None);
+                let empty = Write::Exec { watched: Vec::new(), commands: Vec::new() };
+                return Admission::Propose(with_command(request, &empty), None);
             }
             // The waiters are woken at the next flush, after this entry.
             Step::Resolve { id, .. } => self.leading.locks.release(id),
@@ -308,6 +337,13 @@ pub(super) fn may_use_reserve(proposal: &Bytes) -> bool {
             && matches!(decode(proposal), Some((_, Write::Ownership { call })) if !is_chunk(&call))
         // A new controller cannot store the roster before its upgrade.
         || Proposal::decode(proposal).is_ok_and(|it| matches!(it.body, Body::Upgrade(_)))
+}
+
+/// Returns the proposal of `write` under the id of `request`.
+fn with_command(request: WriteRequest, write: &Write) -> Bytes {
+    let mut command = Vec::new();
+    write.encode(&mut command);
+    Proposal::encode_write(WriteRequest { command: Bytes::new(), ..request }, &command)
 }
 
 /// Decodes a proposal that is a write.

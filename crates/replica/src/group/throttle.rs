@@ -50,12 +50,13 @@ impl GroupLimiter {
     /// The size up to which a write need not wait for a large one to be paid off.
     const SMALL_BYTES: usize = 1 << 10;
 
-    fn admits(&mut self, bytes: usize, now: Instant) -> bool {
+    fn admits(&mut self, proposal: &[u8], now: Instant) -> bool {
+        let bytes = proposal.len();
         // The longest delay must stay far below the request timeout.
         let cost = Duration::from_micros(bytes as u64 * 1_000_000 / self.bytes_per_second)
             .min(THROTTLE_DURATION);
-        let paid_at =
-            if bytes <= Self::SMALL_BYTES { &mut self.small_paid_at } else { &mut self.paid_at };
+        let is_small = bytes <= Self::SMALL_BYTES || Proposal::is_round(proposal);
+        let paid_at = if is_small { &mut self.small_paid_at } else { &mut self.paid_at };
         let is_admitted = *paid_at <= now + BURST;
         if is_admitted {
             *paid_at = now.max(*paid_at) + cost;
@@ -101,11 +102,16 @@ impl Throttle {
         self.deferred_count
     }
 
+    /// Returns whether a migration limits the writes to a key.
+    pub(super) fn limits(&self, key: &[u8]) -> bool {
+        self.limiters.iter().any(|limiter| limiter.slots.contains(Slot::of(key)))
+    }
+
     /// Returns whether a write may be proposed now. Costs nothing while nothing is throttled.
     pub(super) fn admits(&mut self, proposal: &Bytes, now: Instant) -> bool {
         if let Some(group) = self.group.as_mut().filter(|it| it.until > now)
-            && Proposal::is_client_write(proposal)
-            && !group.admits(proposal.len(), now)
+            && (Proposal::is_client_write(proposal) || Proposal::is_round(proposal))
+            && !group.admits(proposal, now)
         {
             self.deferred_count += 1;
             return false;
@@ -114,6 +120,10 @@ impl Throttle {
             return true;
         }
         self.limiters.retain(|limiter| limiter.until > now);
+        // Its members on limited slots are skipped, and then charged alone.
+        if Proposal::is_round(proposal) {
+            return true;
+        }
         let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(proposal) else {
             return true;
         };

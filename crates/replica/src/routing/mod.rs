@@ -6,6 +6,7 @@ pub(crate) mod forwarding;
 mod parked;
 pub(crate) mod release_0_6;
 pub(crate) mod reply_window;
+pub(crate) mod write_rounds;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use parked::{PROBE_BACKOFF_MIN, ParkedRequests};
 pub(crate) use batching::WriteBatcher;
 pub(crate) use forwarding::Forwarder;
 pub(crate) use reply_window::ReplyWindows;
+pub(crate) use write_rounds::WriteRounds;
 
 /// Maximum retry delay of a write that is waiting for a group's keys or slots.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(20);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_commands::TxnId;
-use kontiki_commands::command::txn::locks::LockSet;
+use kontiki_commands::command::txn::locks::{LockKey, LockSet};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Index, Instant, LogTime, NodeId, Seq};
 
@@ -130,6 +130,12 @@ impl LockTable {
     /// Returns whether any of `locks` is held.
     pub(crate) fn is_held(&self, locks: &LockSet) -> bool {
         self.holders.values().any(|holder| conflict(locks, &holder.locks))
+    }
+
+    /// Returns whether `key` is locked.
+    pub(crate) fn is_key_held(&self, key: &[u8]) -> bool {
+        let key = LockKey::new(key);
+        self.holders.values().any(|holder| key.is_in(&holder.locks))
     }
 
     /// Returns the log time at which a group-wide lock has stopped the group's clock, if one has.

@@ -7,7 +7,9 @@ use kontiki_commands::command::txn::barrier::barrier_key;
 use kontiki_commands::command::txn::protocol::{Control, Txn};
 use kontiki_commands::command::{Parsed, Write};
 use kontiki_routing::{Coordination, RequestBody, Response, SessionWrite, Target};
-use kontiki_types::{ClusterVersion, GroupId, LogId, LogTime, NodeId, Seq, Slot};
+use kontiki_types::{
+    ClientId, ClusterVersion, GroupId, Incarnation, LogId, LogTime, NodeId, Seq, Slot,
+};
 use kontiki_values::Reply;
 
 use crate::world::{World, client, get, session};
@@ -200,4 +202,42 @@ fn aborts_by_barriers_are_not_contention() {
 #[should_panic(expected = "the apply stage reported entry 0 after")]
 fn results_out_of_log_order_stop_the_core() {
     world().core(1).applied(GroupId(1), LogId::ZERO, LogTime(0), None, Vec::new());
+}
+
+/// Sends an `INCR` of each key through `node`, each on a Redis connection of its own.
+fn increment_each(world: &mut World, node: u64, keys: &[&'static str]) -> Vec<u64> {
+    let send = |(connection, key): (u64, &&'static str)| {
+        let client = ClientId { incarnation: Incarnation(100 + node), boot: 1, connection };
+        let write =
+            session(client, 1, None, key, &IncrBy { key: (*key).into(), by: 1 }.into(), world);
+        world.request_on(node, connection, Target::Slot(slot(key)), RequestBody::Write(write))
+    };
+    (10..).zip(keys).map(send).collect()
+}
+
+#[test]
+fn connections_share_an_entry_per_group() {
+    for gateway in 1..=3 {
+        let mut world = upgraded_world(&[(0, &[1, 2, 3]), (1, &[1, 2]), (2, &[1, 2])]);
+        world.run(600);
+        let applied = |world: &World| world.nodes[&NodeId(1)].machines[&GroupId(2)].applied().index;
+        let before = applied(&world);
+        let tickets = increment_each(&mut world, gateway, &["a", "b", "a", "a"]);
+        let replies: Vec<_> = tickets.iter().map(|it| reply(&mut world, gateway, *it)).collect();
+        assert_eq!(replies, [1, 1, 2, 3].map(Reply::Integer));
+        world.run(100);
+        assert_eq!(applied(&world), before.next());
+    }
+}
+
+#[test]
+fn skipped_members_wait_alone_and_take_effect_once() {
+    let mut world = world();
+    world.run(600);
+    acquire_barrier(&mut world);
+    let tickets = increment_each(&mut world, 1, &["a", "a"]);
+    world.run(500);
+    assert!(tickets.iter().all(|ticket| world.take_answer(1, *ticket).is_none()));
+    let replies: Vec<_> = tickets.iter().map(|ticket| reply(&mut world, 1, *ticket)).collect();
+    assert_eq!(replies, [1, 2].map(Reply::Integer));
 }

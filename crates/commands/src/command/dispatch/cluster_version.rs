@@ -6,6 +6,7 @@ use kontiki_types::ClusterVersion;
 
 use crate::command::keyspace_read::AdvanceTime;
 use crate::command::record::CopyRecord;
+use crate::command::round::WriteRound;
 use crate::command::scripting::functions::Fcall;
 use crate::command::scripting::scripts::{Eval, ExecScripts};
 use crate::command::scripting::seed::Seed;
@@ -57,6 +58,7 @@ impl Write {
         let is_new = self.data::<ChangeSettings>().is_some()
             || self.data::<CopyRecord>().is_some()
             || self.data::<AdvanceTime>().is_some()
+            || self.data::<WriteRound>().is_some()
             || matches!(self, Self::Txn { step } if matches!(**step,
                 Step::Execute { .. } | Step::Prepare { locks: LockSet::Hashes(_), .. }));
         match is_new || self.has_call(|seed| seed.0.is_some()) {

@@ -7,6 +7,7 @@ use crate::command::framework::declare::Declared;
 use crate::command::import::is_import;
 use crate::command::keyspace_read::AdvanceTime;
 use crate::command::record::CopyRecord;
+use crate::command::round::WriteRound;
 use crate::command::settings::ChangeSettings;
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::table::tags;
@@ -30,7 +31,8 @@ const NATIVE_TRANSACTION_TAG: u8 = 21;
 const CLIENT_TAGS: [u8; 6] = [20, 21, 22, 23, 26, 150];
 
 /// The tags of the data commands that no client sends on their own.
-const INTERNAL_TAGS: [u8; 7] = [
+const INTERNAL_TAGS: [u8; 8] = [
+    WriteRound::ENCODING.tag,
     AdvanceTime::ENCODING.tag,
     ChangeSettings::ENCODING.tag,
     CopyRecord::ENCODING.tag,

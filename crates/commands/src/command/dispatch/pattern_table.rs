@@ -26,6 +26,7 @@ use crate::command::import::{ImportFence, ImportStep, RaiseImportEpoch};
 use crate::command::keyspace_read::AdvanceTime;
 use crate::command::probe::{ValidateReads, WriteProbe};
 use crate::command::record::{AwaitRecord, CopyRecord};
+use crate::command::round::WriteRound;
 use crate::command::run::{AwaitedKeys, ReadRun, StaleReadVersions, StaleVersions, WriteRun};
 use crate::command::scripting::functions::{
     Fcall, FunctionDelete, FunctionDump, FunctionFlush, FunctionKill, FunctionList, FunctionLoad,
@@ -41,6 +42,7 @@ use crate::command::txn::barrier::RenewBarrier;
 use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
 use crate::command::txn::resolved::{AwaitInvalidations, AwaitResolved};
+use crate::command::txn::vote::DryRun;
 use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::{Assign, AssignVersion};
 use crate::command::types::bit_fields::{BitField, BitFieldRo};
@@ -128,7 +130,7 @@ static CLASSES: [[Class; 256]; 2] = classes! {
         BZPop GeoDist GeoRefused ZCard ZCount ZRank ZRankWithScore ZRefused ZScore
         IfGroup XAck XLen XSetId
         // Scripts and runs count by their commands.
-        Eval ExecScripts Fcall ReadRun WriteRun WriteProbe ValidateReads
+        Eval ExecScripts Fcall ReadRun WriteRun WriteRound WriteProbe ValidateReads DryRun
         KeepScript ScriptExists ScriptKill ScriptLoad ScriptText FunctionDelete FunctionDump
         FunctionFlush FunctionKill FunctionList FunctionLoad FunctionRestore FunctionStats
         KeepLibraries LibrariesOf RefusedCall AllUsers ChangeUser DeleteUsers

@@ -204,6 +204,16 @@ impl Group {
         true
     }
 
+    /// Returns whether a write overtakes no blocked client. If so, it is expected in the next entry.
+    pub(super) fn passes_handoffs(&mut self, write: &Write, node: &mut GroupContext<'_>) -> bool {
+        let uses = self.uses([write], node);
+        let is_free = !self.leading.handoffs.conflicts(&uses);
+        if is_free {
+            self.begin_handoffs(uses, node);
+        }
+        is_free
+    }
+
     /// Starts the hand-offs of the elements that the next entry adds.
     fn begin_handoffs(&mut self, uses: Uses, node: &mut GroupContext<'_>) {
         let last = self.last_proposed();

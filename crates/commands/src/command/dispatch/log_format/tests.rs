@@ -10,7 +10,10 @@ use crate::command::import::{
 use crate::command::keyspace_read::{AdvanceTime, KeyspaceQuery, KeyspaceStep};
 use crate::command::probe::{ValidateReads, WriteProbe};
 use crate::command::record::{AwaitRecord, CopyRecord};
-use crate::command::run::{AwaitedKeys, ReadRun, StaleReadVersions, StaleVersions, WriteRun};
+use crate::command::round::{RoundMember, WriteRound};
+use crate::command::run::{
+    AwaitedKeys, ReadRun, RunCommands, StaleReadVersions, StaleVersions, WriteRun,
+};
 use crate::command::scripting::functions::{
     Function, KeepLibraries, Library, SystemKey, libraries_of, with_libraries,
 };
@@ -26,6 +29,7 @@ use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
 use crate::command::txn::resolved::{AwaitInvalidations, AwaitResolved};
 use crate::command::txn::staged_write::StagedWrite;
+use crate::command::txn::vote::DryRun;
 use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::{Assign, AssignVersion, SwapSlots};
 use crate::command::types::strings::Set;
@@ -380,10 +384,23 @@ fn coordinator_requests() -> Vec<Parsed> {
     let part = Payload { staged: 1, tail: key.clone() };
     let prepare =
         |locks| Step::Prepare { txn, timestamp: now, locks, frees: true, part: part.clone() };
-    let writes: [Write; 4] = [
+    let writes: [Write; 6] = [
         Step::Stage { txn, number: 2, chunk: key.clone(), frees: false }.into(),
         prepare(LockSet::Keys([key.clone()].into())).into(),
         prepare(LockSet::Group).into(),
+        Step::Execute {
+            txn,
+            timestamp: now,
+            locks: LockSet::Keys([key.clone()].into()).hashed(),
+            frees: false,
+            part: part.clone(),
+        }
+        .into(),
+        WriteRound {
+            members: vec![RoundMember { connection: 300, precondition: None }; 2],
+            commands: RunCommands(vec![parse_line("INCR k"), WriteRound::SKIPPED]),
+        }
+        .into(),
         Step::Resolve { id, is_committed: true }.into(),
     ];
     let fetches = [
@@ -417,6 +434,7 @@ fn coordinator_requests() -> Vec<Parsed> {
         ValidateReads { keys: vec![key.clone()], reads: Default::default(), valid_until: None }
             .into(),
         AwaitedKeys { keys: vec![key.clone()] }.into(),
+        DryRun { id, own_part: Some(key.clone()) }.into(),
         Parsed::Write(ImportStep::request(
             ImportAction::Apply,
             Some((3, 300)),
