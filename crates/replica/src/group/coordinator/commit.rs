@@ -367,8 +367,11 @@ impl Group {
         let has_met_barrier = node.now < self.leading.coordinator.barrier_aborts_until;
         if setback == Setback::Conflict && batch.lane == Lane::Distributed && !has_met_barrier {
             self.leading.coordinator.record_rival(node.now);
-            if batch.locking != Locking::Ordered {
-                node.contention.record_conflict(batch.command_count(), node.now);
+            match batch.locking {
+                // One key aborts such a batch, which says nothing about its other commands.
+                Locking::None => node.contention.record_conflict(1, node.now),
+                Locking::Try => node.contention.record_conflict(batch.command_count(), node.now),
+                Locking::Ordered => {}
             }
         }
         for request in &mut batch.requests {

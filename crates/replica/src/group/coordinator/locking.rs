@@ -16,6 +16,9 @@ use crate::group::{Group, GroupContext};
 use crate::txn::messages::{Grant, LockMessage, LockMessageKind, TxnOutput};
 use crate::txn::queue::{Lane, QueuedRequest};
 
+/// From this many commands, a try-lock costs a split batch less than the risk of an abort.
+const LARGE_BATCH: usize = 32;
+
 /// The way that a batch takes its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Locking {
@@ -45,7 +48,7 @@ impl Batch {
 impl Group {
     /// Requests the locks that a new batch needs, if any.
     pub(super) fn begin_locking(&mut self, mut batch: Batch, node: &mut GroupContext<'_>) {
-        batch.locking = self.choose_locking(&batch, node.now);
+        batch.locking = self.choose_locking(&batch, node);
         match batch.locking {
             Locking::None => self.sync(batch, node),
             Locking::Try => self.try_lock(batch, node),
@@ -56,7 +59,7 @@ impl Group {
         }
     }
 
-    fn choose_locking(&self, batch: &Batch, now: Instant) -> Locking {
+    fn choose_locking(&self, batch: &Batch, node: &GroupContext<'_>) -> Locking {
         let coordinator = &self.leading.coordinator;
         let must_wait = batch.lane == Lane::Blocked
             || batch.requests.iter().any(QueuedRequest::needs_ordered_locks)
@@ -68,9 +71,13 @@ impl Group {
         };
         let is_distributed = batch.lane == Lane::Distributed;
         let may_try = is_distributed && self.state.cluster_version >= ClusterVersion::SEVENTH;
+        // Unless every node has every group, the batches of other gateways run beside this one.
+        let risks_much = batch.is_split()
+            && batch.command_count() >= LARGE_BATCH
+            && !node.contention.has_all_groups;
         match () {
             () if must_wait || has_lost && !may_try => Locking::Ordered,
-            () if may_try && (has_lost || now < until) => Locking::Try,
+            () if may_try && (has_lost || risks_much || node.now < until) => Locking::Try,
             () => Locking::None,
         }
     }
