@@ -247,6 +247,7 @@ fn scenarios() -> impl Iterator<Item = &'static Lab> {
         .chain(LABS)
         .chain(mapreduce_cluster::SCENARIOS)
         .chain(oracle::SCENARIOS)
+        .chain(kontiki_sim::scenarios::contention::SCENARIOS)
         .chain(kontiki_sim::operations::SCENARIOS)
         .chain(kontiki_sim::liveness::SCENARIOS)
 }

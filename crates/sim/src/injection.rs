@@ -19,7 +19,7 @@ pub use kontiki_types::injection::InjectedBug;
 use crate::invariants::{Checked, Violation};
 use crate::labs::Lab;
 use crate::mapreduce_cluster;
-use crate::scenarios::{BlockedClients, Upgrade};
+use crate::scenarios::{BlockedClients, Upgrade, contention};
 use crate::swarm::{self, SwarmConfig};
 use crate::{operations, oracle};
 
@@ -78,7 +78,8 @@ impl Scenario {
             PairReordered => Self::named("request-chains", chains::keeps_its_order),
             DigestIgnored => Self::named("mr-random", mapreduce_cluster::random),
             ForgottenJobDeleted => Self::named("mr-short-jobs", mapreduce_cluster::short_jobs),
-            LateRevocation => Self::named("oracle", oracle::run_for(bug)),
+            LateRevocation | VoteOutlivesExpiry => Self::named("oracle", oracle::run_for(bug)),
+            _ if bug.affects_batching() => Self::named("contention", contention::run),
             BarrierLapseUnnoticed | BarrierAdmitsWrites | KeyspaceReadByGroup => {
                 swarm_with!(is_sharded)
             }

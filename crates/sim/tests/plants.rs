@@ -27,7 +27,7 @@ impl Area {
         match bug {
             _ if bug.affects_migration() => Self::Migration,
             _ if bug.affects_data_types() || bug.affects_paging() => Self::DataTypes,
-            _ if bug.affects_transactions() => Self::Transactions,
+            _ if bug.affects_transactions() || bug.affects_batching() => Self::Transactions,
             _ if bug.affects_serializability() => Self::Serializability,
             _ if bug.affects_handovers() => Self::Handovers,
             _ => Self::Other,

@@ -193,6 +193,7 @@ pub fn run_for(bug: InjectedBug) -> fn(u64) -> Checked {
         TransferDropsExpiry | LockedKeyExpires | ResolveAtLogTime => {
             |seed| run_with(seed, &[Expiry])
         }
+        VoteOutlivesExpiry => |seed| run_with(seed, &[Expiry, Pipelines, ClockSkew]),
         KeyspaceUnvalidated => |seed| run_with(seed, &[KeyspaceInTransactions]),
         SlotsUncounted => {
             |seed| run_with(seed, &[KeyspaceInTransactions, KeyspaceWrites, Migration])

@@ -3,6 +3,7 @@
 mod automatic_membership;
 mod blocking;
 mod bootstrap;
+pub mod contention;
 mod load;
 mod power_loss;
 mod random_faults;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kontiki_sim::scenarios::contention;
 use kontiki_sim::store_cluster::{Call, StoreCluster, StoreConfig};
 use kontiki_types::NodeId;
 
@@ -34,5 +35,12 @@ fn hot_key_starves_no_transaction() {
         assert_eq!(calls.iter().find_map(|call| call.error()), None);
         let slowest = calls.iter().map(|call| call.at.since(call.asked)).max().unwrap();
         assert!(slowest < LATENCY_MAX, "{slowest:?} in {} transactions", calls.len());
+    });
+}
+
+#[test]
+fn shared_counters_count_each_increment_once() {
+    each_seed("shared_counters_count_each_increment_once", 2, |seed| {
+        contention::run(seed).unwrap_or_else(|violation| panic!("{violation}"));
     });
 }
