@@ -154,15 +154,17 @@ impl Engine {
         })
     }
 
-    /// Runs `work`, whose scripts share one memory limit. Their replies, commands and messages stay
-    /// charged until `work` returns. Wrap a whole [`Speculation`] in this call, since it retains
+    /// Begins a batch, whose scripts share one memory limit. Their replies, commands and messages stay
+    /// charged until the next batch begins. A batch must span a whole [`Speculation`], which retains
     /// them for that long.
-    pub fn batch<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+    pub fn begin_batch(&mut self) {
         self.watchdog.release_all();
         self.is_in_batch = true;
-        let result = work(self);
-        self.is_in_batch = false;
-        result
+    }
+
+    /// Returns the memory that the interpreter retains between batches.
+    pub fn retained_bytes(&self) -> usize {
+        self.lua.used_memory() + self.functions.loaded_bytes
     }
 
     /// Returns a script's compiled function, from the cache if possible.
@@ -210,7 +212,7 @@ impl Engine {
         if !self.is_in_batch {
             self.watchdog.release_all();
         }
-        let used = || self.lua.used_memory() + self.functions.loaded_bytes;
+        let used = || self.retained_bytes();
         let max = self.watchdog.memory_max();
         if used() <= max / 2 || self.lua.gc_collect().is_ok() && used() <= max / 4 {
             return Ok(());

@@ -1,21 +1,26 @@
 //! Threads for speculative script execution in the groups that this node leads.
 //!
 //! One thread runs quick scripts in batches. A slow script is rerun on a dedicated, low-priority
-//! thread. So is a batch that reads from other nodes, at normal priority.
+//! thread. A batch that must wait, as for other nodes, is rerun on a thread from a pool. Each thread
+//! creates its interpreter only when it meets a script.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kontiki_commands::command::functions::{self, Fcall};
-use kontiki_commands::{Emitted, Execution, SpeculationFailure, execute_batch};
+use kontiki_commands::command::functions::{self, Fcall, Function, Library};
+use kontiki_commands::command::scripts::Eval;
+use kontiki_commands::{
+    Emitted, Execution, Interpreter, Speculation, SpeculationFailure, execute_batch,
+};
 use kontiki_driver::ScriptBatch;
 use kontiki_replica::{ScriptTrace, TimeClass};
 use kontiki_script::{Control, Engine, STACK_BYTES, Stop};
+use kontiki_values::Reply;
 use tracing::warn;
 
 use crate::input::{FailOnPanic, Input};
@@ -38,6 +43,12 @@ const FULL_TIMEOUTS_MAX: u32 = 8;
 /// The retry interval of a slow script that is waiting for memory.
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
+/// The most threads that the pool keeps between batches.
+const IDLE_THREADS_MAX: usize = 8;
+
+/// An interpreter, with the limits that its callbacks enforce.
+type LimitedEngine = (Engine, Rc<RefCell<Limits>>);
+
 /// The context shared by all script threads.
 #[derive(Clone)]
 struct Runner {
@@ -47,6 +58,8 @@ struct Runner {
     memory: Arc<ScriptMemory>,
     executions: Arc<ExecutionMemory>,
     libraries: Arc<functions::LibraryCache>,
+    /// The mailboxes of the pool's idle threads. The last has the warmest caches.
+    idle: Arc<Mutex<Vec<Sender<ScriptBatch>>>>,
 }
 
 /// The running slow scripts and functions. An entry expires when its thread drops it.
@@ -227,16 +240,17 @@ impl Control for ScriptControl {
 }
 
 impl Runner {
-    /// Creates an interpreter and its limits. On failure, such as out of memory, the next batch
+    /// Creates an interpreter during a batch. On failure, such as out of memory, the next batch
     /// retries.
-    fn create_engine(&self, time_class: TimeClass) -> Option<(Engine, Rc<RefCell<Limits>>)> {
+    fn create_engine(&self, work: &ScriptBatch) -> Option<LimitedEngine> {
+        let ScriptBatch { time_class, time_left, .. } = *work;
         let now = Instant::now();
         let mut resident = ResidentSize::new();
         let resident_at_start = resident.bytes(now);
         let limits = Limits {
             slow: Arc::clone(&self.slow),
             time_class,
-            time_left: Duration::ZERO,
+            time_left,
             started_at: now,
             write_started_at: now,
             timeouts: 0,
@@ -253,7 +267,10 @@ impl Runner {
             self.node.local.random(),
             ScriptControl(Rc::clone(&limits), Arc::clone(&self.node)),
         ) {
-            Ok(engine) => Some((engine, limits)),
+            Ok(mut engine) => {
+                engine.begin_batch();
+                Some((engine, limits))
+            }
             Err(error) => {
                 warn!(%error, "cannot create the script interpreter");
                 None
@@ -265,7 +282,7 @@ impl Runner {
     /// state, and this thread `may_wait` not.
     fn run(
         &self,
-        engine: &mut Option<(Engine, Rc<RefCell<Limits>>)>,
+        engine: &mut Option<LimitedEngine>,
         work: ScriptBatch,
         may_wait: bool,
     ) -> Option<ScriptBatch> {
@@ -273,13 +290,10 @@ impl Runner {
         // Recreate the interpreter: library variables can pin many times their size in fragmented
         // pages.
         engine.take_if(|(_, limits)| limits.borrow_mut().exceeds_node_memory());
-        if engine.is_none() {
-            *engine = self.create_engine(time_class);
+        if let Some((engine, limits)) = engine {
+            engine.begin_batch();
+            limits.borrow_mut().begin_batch(time_class, time_left);
         }
-        let Some((engine, limits)) = engine else {
-            self.report(&work, deferred(&work), ScriptTrace::default());
-            return None;
-        };
         let groups = Arc::new(NodeGroups {
             own: group,
             now: log_time,
@@ -291,12 +305,15 @@ impl Runner {
             may_wait,
             would_block: AtomicBool::new(false),
         });
-        limits.borrow_mut().begin_batch(time_class, time_left);
         let state = GroupState { groups, is_full, is_quick: time_class != TimeClass::Slow };
         let bytes_max = self.node.local.request_limit().bytes;
-        let mut execution =
-            engine.batch(|engine| execute_batch(&state, engine, log_time, bytes_max, writes));
-        let trace = limits.borrow_mut().trace.take();
+        let mut lazy = LazyEngine { runner: self, work: &work, engine, has_failed: false };
+        let mut execution = execute_batch(&state, &mut lazy, log_time, bytes_max, writes);
+        if lazy.has_failed {
+            execution = deferred(&work);
+        }
+        let trace = engine.as_ref().map(|(_, limits)| limits.borrow_mut().trace.take());
+        let trace = trace.unwrap_or_default();
         if state.groups.would_block.load(Ordering::Relaxed) {
             return Some(work);
         }
@@ -317,17 +334,114 @@ impl Runner {
         });
     }
 
-    /// Executes a batch on a dedicated thread, where it may take long or wait for other nodes.
-    fn spawn(&self, work: ScriptBatch) {
+    /// Executes a batch on a thread where it may take long or wait for other nodes.
+    fn hand_over(&self, work: ScriptBatch) {
+        // A slow script lowers its thread's priority for good, so that thread serves no other batch.
+        let is_slow = work.time_class == TimeClass::Slow;
+        if !is_slow && let Some(thread) = self.idle_threads().pop() {
+            return thread.send(work);
+        }
+        let name = if is_slow { "slow script" } else { "fetching batch" };
         let (runner, owned) = (self.clone(), work.clone());
         let run = move || {
-            let _guard = FailOnPanic(runner.node.local.events.clone(), "slow script");
-            runner.run(&mut None, owned, true);
+            let _guard = FailOnPanic(runner.node.local.events.clone(), name);
+            if is_slow {
+                runner.run(&mut None, owned, true);
+            } else {
+                runner.run_pooled(owned);
+            }
         };
-        let thread = thread::Builder::new().name("slow script".into()).stack_size(STACK_BYTES);
+        let thread = thread::Builder::new().name(name.into()).stack_size(STACK_BYTES);
         if let Err(error) = thread.spawn(run) {
             warn!(%error, "cannot start a thread for a script");
             self.report(&work, deferred(&work), ScriptTrace::default());
+        }
+    }
+
+    /// Executes `first`, and then further batches for as long as the pool has room for this thread.
+    fn run_pooled(&self, first: ScriptBatch) {
+        let (sender, work) = mailbox();
+        let (mut items, mut engine) = (vec![first], None);
+        while let Some(batch) = items.pop() {
+            self.run(&mut engine, batch, true);
+            // Together, the idle interpreters may retain as much as that of the quick thread.
+            let bytes_max = self.memory.quick_bytes_max / IDLE_THREADS_MAX;
+            engine.take_if(|(engine, _)| engine.retained_bytes() > bytes_max);
+            match self.idle_threads() {
+                mut idle if idle.len() < IDLE_THREADS_MAX => idle.push(sender.clone()),
+                _ => return,
+            }
+            while items.is_empty() {
+                work.receive(&mut items, None);
+            }
+        }
+    }
+
+    fn idle_threads(&self) -> MutexGuard<'_, Vec<Sender<ScriptBatch>>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A thread's interpreter during a batch. It is created for the first command that needs it.
+struct LazyEngine<'a> {
+    runner: &'a Runner,
+    work: &'a ScriptBatch,
+    engine: &'a mut Option<LimitedEngine>,
+    /// Whether it could not be created, which voids the execution.
+    has_failed: bool,
+}
+
+impl LazyEngine<'_> {
+    fn get(&mut self) -> Result<&mut Engine, Reply> {
+        if self.engine.is_none() && !self.has_failed {
+            *self.engine = self.runner.create_engine(self.work);
+            self.has_failed = self.engine.is_none();
+        }
+        self.engine.as_mut().map(|(engine, _)| engine).ok_or(Reply::Nil)
+    }
+}
+
+impl Interpreter for LazyEngine<'_> {
+    fn run(&mut self, script: &Eval, speculation: &mut Speculation<'_>) -> Reply {
+        self.get().map_or(Reply::Nil, |engine| engine.run(script, speculation))
+    }
+
+    fn check(&mut self, text: &Bytes) -> Result<(), Reply> {
+        self.get()?.check(text)
+    }
+
+    fn compile(&mut self, text: &Bytes, speculation: &Speculation<'_>) -> Result<(), Reply> {
+        self.get()?.compile(text, speculation)
+    }
+
+    fn call(
+        &mut self,
+        call: &Fcall,
+        library: &Library,
+        speculation: &mut Speculation<'_>,
+    ) -> Reply {
+        self.get().map_or(Reply::Nil, |engine| engine.call(call, library, speculation))
+    }
+
+    fn load(
+        &mut self,
+        code: &Bytes,
+        speculation: &Speculation<'_>,
+    ) -> Result<Vec<Function>, Reply> {
+        self.get()?.load(code, speculation)
+    }
+
+    fn kill(&mut self, functions: bool) -> bool {
+        self.get().is_ok_and(|engine| engine.kill(functions))
+    }
+
+    fn running(&mut self) -> Option<functions::Running> {
+        self.get().ok()?.running()
+    }
+
+    fn end_write(&mut self, is_final: bool) {
+        if let Some((engine, _)) = self.engine {
+            engine.end_write(is_final);
         }
     }
 }
@@ -354,6 +468,7 @@ pub(crate) fn start(
         memory,
         executions,
         libraries: Arc::default(),
+        idle: Arc::default(),
     };
     let run = move || {
         let _guard = FailOnPanic(runner.node.local.events.clone(), "scripts");
@@ -365,7 +480,7 @@ pub(crate) fn start(
                     TimeClass::Slow => Some(work),
                     TimeClass::Quick | TimeClass::Urgent => runner.run(&mut engine, work, false),
                 };
-                blocking.into_iter().for_each(|work| runner.spawn(work));
+                blocking.into_iter().for_each(|work| runner.hand_over(work));
             }
         }
     };

@@ -123,11 +123,10 @@ fn transaction_scripts_share_the_limit() {
         let mut commands = vec![parse(&["SET", "k", "v"].map(Bytes::from), 0).unwrap()];
         commands.resize(count, eval(script).into());
         let write = ExecScripts { watched: Vec::new(), commands }.into();
-        let run = engine.batch(|engine| {
-            let mut speculation = Speculation::new(&state, engine, LogTime(1));
-            speculation.speculate(&request(), &write, usize::MAX).unwrap();
-            first_run(speculation)
-        });
+        engine.begin_batch();
+        let mut speculation = Speculation::new(&state, &mut engine, LogTime(1));
+        speculation.speculate(&request(), &write, usize::MAX).unwrap();
+        let run = first_run(speculation);
         let failed = functions::text(&run.reply).starts_with(OUT_OF_MEMORY);
         assert_eq!((failed, run.commands.is_empty()), (!fits, !fits), "{script}");
     }
