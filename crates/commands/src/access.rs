@@ -139,6 +139,12 @@ pub trait Access {
         }
     }
 
+    /// Announces the keys that the running command is about to look up, so that a coordinator can fetch
+    /// them together. Other states do not advance the iterator.
+    fn expect_keys(&self, keys: &mut dyn Iterator<Item = Bytes>) {
+        let _ = keys;
+    }
+
     /// Stops or resumes recording accesses to existing keys for LRU and LFU. Returns the previous
     /// setting.
     fn set_no_touch(&self, is_no_touch: bool) -> bool {

@@ -216,6 +216,16 @@ impl Usage {
         self.bytes().saturating_add(self.written_free.get()).max(self.steps.get())
     }
 
+    /// Returns the steps taken beyond the allowance. Unused allowance makes that negative.
+    pub(crate) fn repeated_steps(&self) -> i64 {
+        0i64.saturating_add_unsigned(self.steps.get()).saturating_sub_unsigned(self.allowance.get())
+    }
+
+    /// Returns the bytes charged for written values.
+    pub(crate) fn written(&self) -> u64 {
+        self.written.get()
+    }
+
     /// Runs a command called by a script, then refunds the charges that end with the call. The
     /// reply becomes a Lua value, which counts against the script's memory limit instead. A read
     /// runs only on the leader, under the script's time limit, so its steps are refunded too.
@@ -523,6 +533,17 @@ impl<'a> Meter<'a> {
         }
         add(&usage.written, bytes);
         self.scan(key, bytes.saturating_mul(BUILD_STEPS_PER_BYTE))
+    }
+
+    /// Charges a command that another group has executed. `written` replaces the earlier charge for the
+    /// value of `key`, unless it is zero.
+    pub(crate) fn add_shipped(self, key: &[u8], steps: u64, written: u64) {
+        if let Some(usage) = self.transaction().filter(|_| written > 0) {
+            let before =
+                usage.with_key_usage(key, |key| std::mem::replace(&mut key.written, written));
+            usage.written.set(usage.written.get().saturating_sub(before).saturating_add(written));
+        }
+        drop(self.work(steps));
     }
 
     /// Checks the bytes that a cross-group transaction must send to its participants.

@@ -344,9 +344,10 @@ impl<S: Store> Machine<S> {
                 &self.state.locks.prepared.in_doubt(),
             ))));
         }
-        if let Read::Fetch { now, .. } = read {
+        if let Read::Fetch { now, fetch } = read {
             let mut reply = Reply::Nil;
-            self.inspect_at(*now, &mut |state, _| reply = read.execute(state))?;
+            let serve = |state: &dyn Access| Reply::Bulk(encode_field(&fetch.serve(state)));
+            self.inspect_at(*now, &mut |state, _| reply = serve(state))?;
             return Ok(QueryAnswer::Reply(reply));
         }
         let (since, inner) = match read {

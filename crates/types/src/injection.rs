@@ -240,6 +240,8 @@ injected_bugs! {
         "A command on all keys does not check that the groups serve every slot.";
     TransferDropsExpiry "transfer-drops-expiry"
         "A value that moves to another group loses its expiry.";
+    HistoryUnshipped "history-unshipped"
+        "A shipped command does not see its batch's earlier writes.";
     ReadersUnprepared "readers-unprepared"
         "A group that a transaction only reads does not prepare.";
     ReadsUnlocked "reads-unlocked"

@@ -148,5 +148,7 @@ rules! {
         function_index,
         /// A stream with many consumers or pending entries is paged, however few entries it has.
         paged_by_consumers,
+        /// A coordinator ships commands to the large values of remote groups, instead of fetching them.
+        shipped_commands,
     }
 }

@@ -122,6 +122,13 @@ impl Value {
         is_loaded
     }
 
+    /// Returns whether the value derives from a stored collection with pages.
+    pub fn is_paged(&self) -> bool {
+        let mut is_paged = false;
+        self.each_tree(&mut |tree| is_paged |= tree.location().is_some());
+        is_paged
+    }
+
     /// Returns a copy of a paged collection without its clean pages, which `loader` then provides.
     #[must_use]
     pub fn unloaded(&self, loader: &Arc<dyn PageLoader>) -> Self {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::{BadBytes, PatchedString, Rules, Value};
 
+use super::withheld::Placeholder;
 use super::{Emitted, Speculation, SpeculationFailure};
 use crate::command::ScanPosition;
 use crate::command::txn::fetch::{Fetch, Fetched};
@@ -21,7 +22,7 @@ impl Speculation<'_> {
     }
 
     /// Charges a record, and writes it to the overlay.
-    fn put_record(&mut self, key: &[u8], record: Record) {
+    pub(super) fn put_record(&mut self, key: &[u8], record: Record) {
         self.meter().write(key, &record.value);
         if let Some(expiry) = self.next_expiry(&record) {
             self.earliest_expiry = Some(self.earliest_expiry.map_or(expiry, |at| at.min(expiry)));
@@ -31,7 +32,7 @@ impl Speculation<'_> {
 
     /// Writes a key to the overlay, or deletes it there.
     #[inline]
-    fn change(&mut self, key: &[u8], record: Option<Record>) {
+    pub(super) fn change(&mut self, key: &[u8], record: Option<Record>) {
         self.keyspace.note_change(key);
         self.changes.set(key, record);
     }
@@ -52,6 +53,7 @@ impl Access for Speculation<'_> {
 
     fn peek(&self, key: &[u8]) -> Option<Value> {
         self.current_record(key)
+            .and_then(|record| self.reveal(key, record))
             .filter(|record| self.is_live(record) && self.load(&record.value))
             .map(|record| record.value)
     }
@@ -74,7 +76,8 @@ impl Access for Speculation<'_> {
 
     fn get_partial(&self, key: &[u8], lookup: Lookup) -> Option<Record> {
         self.trace_access(key);
-        let record = self.current_record(key).filter(|record| self.load(&record.value));
+        let record = self.current_record(key).and_then(|record| self.reveal(key, record));
+        let record = record.filter(|record| self.load(&record.value));
         // Replicas count the lookups of writes when they apply them, which a probe never is.
         if lookup.is_counted && (!self.meter().is_writing() || self.source.base.is_pinned()) {
             let counter = if record.is_some() { &self.hits } else { &self.misses };
@@ -85,6 +88,10 @@ impl Access for Speculation<'_> {
             self.note_key_access(key);
         }
         Some(record)
+    }
+
+    fn expect_keys(&self, keys: &mut dyn Iterator<Item = Bytes>) {
+        self.read_ahead(keys);
     }
 
     fn set_no_touch(&self, is_no_touch: bool) -> bool {
@@ -173,6 +180,10 @@ impl AccessMut for Speculation<'_> {
     fn borrow(&mut self, key: &[u8]) -> Option<Record> {
         self.trace_access(key);
         match self.changes.take(key) {
+            Some(record) if Placeholder::of(&record.value).is_some() => {
+                self.changes.put_back(key, record.value);
+                self.get(key)
+            }
             Some(record) if self.is_live(&record) && self.load(&record.value) => Some(record),
             Some(record) => {
                 self.changes.put_back(key, record.value);

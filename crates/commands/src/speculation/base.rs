@@ -66,6 +66,12 @@ pub trait Groups: Send + Sync {
         requests.iter().map(|(group, fetch)| self.fetch(*group, fetch)).collect()
     }
 
+    /// Returns the size of the largest value that is fetched from a remote group before a command turns
+    /// out to need it. The default takes about as long to send as a round trip.
+    fn eager_bytes_max(&self) -> u64 {
+        16 << 10
+    }
+
     /// Returns the node's cache of the function libraries that gateways have sent, if it has one.
     fn libraries(&self) -> Option<&functions::LibraryCache> {
         None

@@ -107,7 +107,7 @@ impl Speculation<'_> {
     pub(super) fn execute_with_effects(&mut self, write: &Write) -> Reply {
         self.trace.clear();
         let before = self.changes.count();
-        let reply = write.execute(self);
+        let reply = self.execute_write(write);
         if self.changes.count() == before {
             return reply;
         }

@@ -1,5 +1,5 @@
-//! Readahead of the undeclared keys that a write will probably read: those that `SCAN` and `KEYS`
-//! have returned to it, and those that its previous attempt has read.
+//! Readahead of the undeclared keys that a write will probably read: those of its running command,
+//! those that `SCAN` and `KEYS` have returned to it, and those that its previous attempt has read.
 //!
 //! Fetching them one by one would take a round trip each, perhaps under a group-wide lock. Nothing
 //! is fetched until the write reads the first of them, and no key is read ahead twice.
@@ -14,7 +14,8 @@ use super::Groups;
 use crate::command::Read;
 use crate::command::generic::keyspace::{Keys, Scan, ScanKind};
 use crate::command::txn::encoding::{decode_field, encode_field};
-use crate::command::txn::fetch::{Fetch, Fetched, KeyState};
+use crate::command::txn::fetch::{Detached, Fetch, Fetched, KeyState};
+use crate::command::txn::shipment::Withholding;
 
 /// The first byte of a list of expected keys among a batch's writes. No proposal starts with it.
 const MARKER: u8 = u8::MAX;
@@ -77,10 +78,20 @@ impl ExpectedKeys {
         }
     }
 
-    fn add(&mut self, key: Bytes, groups: &dyn Groups) {
+    /// Returns whether further keys are ignored.
+    pub(super) fn is_full(&self) -> bool {
+        self.key_bytes >= BYTES_MAX
+    }
+
+    /// Returns whether a key was fetched without its value.
+    pub(super) fn has_withheld(&self, key: &[u8]) -> bool {
+        self.fetched.get(key).is_some_and(|(_, it)| matches!(it.value, Some(Detached::Withheld(_))))
+    }
+
+    pub(super) fn add(&mut self, key: Bytes, groups: &dyn Groups) {
         let remote = groups.owner(Slot::of(&key)).filter(|group| groups.is_remote(*group));
         if let Some(group) = remote
-            && self.key_bytes < BYTES_MAX
+            && !self.is_full()
             && !self.positions.contains_key(&key)
             && !self.fetched.contains_key(&key)
         {
@@ -92,14 +103,24 @@ impl ExpectedKeys {
     }
 
     /// Returns an expected key's state and its group's log time. Fetches the next keys with it.
-    pub(super) fn get(&mut self, key: &[u8], groups: &dyn Groups) -> Option<(LogTime, KeyState)> {
+    pub(super) fn get(
+        &mut self,
+        key: &[u8],
+        groups: &dyn Groups,
+        withholding: Option<Withholding>,
+    ) -> Option<(LogTime, KeyState)> {
         if let Some(&position) = self.positions.get(key) {
-            self.fetch_from(position, groups);
+            self.fetch_from(position, groups, withholding);
         }
         self.fetched.get(key).cloned()
     }
 
-    fn fetch_from(&mut self, position: usize, groups: &dyn Groups) {
+    fn fetch_from(
+        &mut self,
+        position: usize,
+        groups: &dyn Groups,
+        withholding: Option<Withholding>,
+    ) {
         if self.fetched_bytes > BYTES_MAX {
             (self.fetched, self.fetched_bytes) = Default::default();
         }
@@ -109,7 +130,9 @@ impl ExpectedKeys {
                 wanted.entry(*group).or_default().push(key.clone());
             }
         }
-        let request = |(group, keys): (&GroupId, &Vec<Bytes>)| (*group, Fetch::Keys(keys.clone()));
+        let request = |(group, keys): (&GroupId, &Vec<Bytes>)| {
+            (*group, Fetch::keys(keys.clone(), withholding))
+        };
         let requests: Vec<_> = wanted.iter().map(request).collect();
         for (keys, response) in wanted.into_values().zip(groups.fetch_all(&requests)) {
             // A response covers a prefix of its keys.

@@ -32,9 +32,13 @@ mod plan;
 mod probe;
 mod reads;
 mod recency;
+mod replay;
 mod restore;
 mod run;
+mod shipping;
+mod stream_reads;
 mod versions;
+mod withheld;
 mod working_set;
 
 use std::cell::{Cell, RefCell};
@@ -64,6 +68,7 @@ use plan::Batch;
 pub use plan::{Plan, PlannedPart};
 use reads::Source;
 use recency::Accesses;
+use shipping::{CommandKeys, Shipping};
 use versions::AssignedVersions;
 use working_set::Charges;
 
@@ -209,6 +214,7 @@ pub struct Speculation<'a> {
     /// The writes that have succeeded so far.
     batch: Batch,
     keyspace: Keyspace,
+    shipping: Shipping,
     /// The current write's read set. Its changes and effects follow.
     reads: RefCell<ReadSet>,
     changes: Overlay,
@@ -267,6 +273,7 @@ impl<'a> Speculation<'a> {
             misses: Cell::new(0),
             batch: Batch::default(),
             keyspace: Keyspace::default(),
+            shipping: Shipping::default(),
             reads: RefCell::default(),
             changes: Overlay::default(),
             effects: Vec::new(),
@@ -304,6 +311,8 @@ impl<'a> Speculation<'a> {
         if matches!(&writes[..], [Some((write, _))] if is_import(write)) {
             self.is_import = true;
             self.source.span_all_groups();
+            // A shipment has no clock besides its timestamp.
+            self.source.withholding = None;
         }
         self.source.prefetch(writes.iter().flatten().map(|(write, _)| write));
         self.request_bytes_max = bytes_max;
@@ -459,6 +468,8 @@ impl<'a> Speculation<'a> {
         let reply = pages::cancellable(|| work(self));
         self.database.set(database);
         reply.unwrap_or_else(|| {
+            self.shipping.command = CommandKeys::default();
+            self.shipping.keeps_placeholders.set(false);
             if !self.stop_on_shortage() {
                 self.fail_as_stale::<()>();
             }
@@ -601,7 +612,7 @@ impl<'a> Speculation<'a> {
     fn call(&mut self, command: &Parsed) -> Reply {
         let write = match command {
             Parsed::Read(read) => {
-                let reply = read.execute(self);
+                let reply = self.execute_read(read);
                 if let Some(groups) = self.source.remote_groups() {
                     self.source.expected.borrow_mut().add_listed(read, &reply, groups);
                 }
@@ -672,16 +683,20 @@ impl<'a> Speculation<'a> {
                 Parsed::Read(read) if matches!(write, Write::Transaction { .. }) => {
                     self.read_in_transaction(read, &mut assigned)
                 }
-                Parsed::Read(read) => read.execute(self),
+                Parsed::Read(read) => self.execute_read(read),
                 Parsed::Write(write) => self.execute_top_level(write),
             }
         });
         Reply::Array(replies.collect())
     }
 
-    /// Returns whether a write's commands process large values, or all keys.
+    /// Returns whether a write's commands process large values, or all keys. Withheld values do not
+    /// count, since their commands may be shipped.
     fn is_long(&self, write: &Write) -> bool {
-        write.effort_in(self) >= LARGE
+        self.shipping.keeps_placeholders.set(true);
+        let effort = write.effort_in(self);
+        self.shipping.keeps_placeholders.set(false);
+        effort >= LARGE
     }
 
     /// Executes a write sent directly by the client, alone or in a transaction.

@@ -1,6 +1,7 @@
 //! The read set and write overlay of a speculative execution.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use kontiki_types::{DATABASES, GroupId, split_key};
@@ -54,7 +55,14 @@ impl ReadSet {
     /// Adds later reads. The first result of a repeated read is the one to validate.
     pub(super) fn extend(&mut self, later: Self) {
         for (key, read) in later.keys {
-            self.keys.entry(key).or_insert(read);
+            match self.keys.entry(key) {
+                Entry::Vacant(entry) => drop(entry.insert(read)),
+                // A value that was withheld or evicted has been fetched since.
+                Entry::Occupied(mut entry) if entry.get().version == read.version => {
+                    entry.insert(read);
+                }
+                Entry::Occupied(_) => {}
+            }
         }
         for (script, is_cached) in later.scripts {
             self.scripts.entry(script).or_insert(is_cached);

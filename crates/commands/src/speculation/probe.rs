@@ -18,7 +18,7 @@ use crate::{Access, Proposal, ScriptEffects, WriteRequest};
 const BYTES_MAX: usize = 1 << 20;
 
 /// A state that cannot change during the execution.
-struct Pinned<'a>(&'a dyn Access);
+pub(super) struct Pinned<'a>(pub(super) &'a dyn Access);
 
 impl Base for Pinned<'_> {
     fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
@@ -36,7 +36,7 @@ impl Base for Pinned<'_> {
 }
 
 /// The interpreter of the apply stage, which runs no scripts.
-struct NoScripts;
+pub(super) struct NoScripts;
 
 impl Interpreter for NoScripts {
     fn run(&mut self, _: &Eval, speculation: &mut Speculation<'_>) -> Reply {

@@ -16,6 +16,7 @@ use super::expected_keys::ExpectedKeys;
 use super::overlay::{KeyRead, ReadSet};
 use super::pages::{FetchedPages, Readahead};
 use super::versions::deletion_probes;
+use super::withheld::{PLACEHOLDER_BYTES, Placeholder};
 use super::working_set::WorkingSet;
 use super::{Base, Groups, Speculation, SpeculationFailure};
 use crate::budget::INLINE_BYTES;
@@ -23,6 +24,7 @@ use crate::command::functions::LibraryCache;
 use crate::command::generic::expiry::{Expire, Persist, Ttl};
 use crate::command::generic::keys::{Copy, Exists, Move, Rename, Touch, Type};
 use crate::command::txn::fetch::{Detached, Fetch, Fetched, KeyState};
+use crate::command::txn::shipment::Withholding;
 use crate::command::{LARGE, Parsed, SYSTEM_KEYS, SlotRanges, Write};
 use crate::{Access, Lookup, Record};
 
@@ -68,6 +70,8 @@ pub(super) struct Source<'a> {
     pub(super) logs_access: bool,
     /// Whether the store has other groups, and transactions may involve them.
     pub(super) may_span: bool,
+    /// Which values remote groups withhold, if commands can be shipped to them.
+    pub(super) withholding: Option<Withholding>,
     /// Whether the node believes that the own group serves all slots. If it does not, the write is
     /// retried until the node has learned the routing table.
     pub(super) assumes_one_group: bool,
@@ -104,6 +108,10 @@ impl<'a> Source<'a> {
             (rules, tracks_access) = (state.rules(), state.used(b"").is_some())
         });
         let may_span = groups.as_ref().is_some_and(|groups| groups.may_span());
+        let withholding = groups
+            .as_ref()
+            .filter(|_| may_span && rules.shipped_commands())
+            .map(|groups| Withholding { now, bytes_max: groups.eager_bytes_max() });
         Self {
             base,
             own: groups.as_ref().map_or(GroupId(1), |groups| groups.own()),
@@ -113,6 +121,7 @@ impl<'a> Source<'a> {
             import_epoch,
             logs_access: tracks_access,
             may_span,
+            withholding,
             assumes_one_group,
             validated_at: Cell::new(None),
             unvalidated_reads: Cell::new(0),
@@ -130,6 +139,19 @@ impl<'a> Source<'a> {
     /// Lets the batch involve other groups, even if `cross-slot` forbids that to clients.
     pub(super) fn span_all_groups(&mut self) {
         self.may_span = self.groups.as_ref().is_some_and(|groups| groups.is_sharded());
+    }
+
+    /// Notes that the execution uses values of another group.
+    pub(super) fn note_other_group(&self) {
+        self.has_spanned.set(true);
+    }
+
+    /// Returns whether a key was fetched ahead without its value.
+    pub(super) fn has_withheld(&self, key: &[u8]) -> bool {
+        match self.prefetched.borrow().get(key) {
+            Some((_, state)) => matches!(state.value, Some(Detached::Withheld(_))),
+            None => self.expected.borrow().has_withheld(key),
+        }
     }
 
     /// Returns whether all reads so far are known to come from a single state.
@@ -169,7 +191,8 @@ impl<'a> Source<'a> {
         }
         while !remote.is_empty() && self.cached_bytes.get() <= CACHED_BYTES_MAX {
             let request = |(group, keys): (&GroupId, &BTreeSet<Bytes>)| {
-                (*group, Fetch::Keys(keys.iter().take(PREFETCH_KEYS_MAX).cloned().collect()))
+                let keys = keys.iter().take(PREFETCH_KEYS_MAX).cloned().collect();
+                (*group, Fetch::keys(keys, self.withholding))
             };
             let requests: Vec<_> = remote.iter().take(PREFETCH_GROUPS_MAX).map(request).collect();
             for (keys, response) in remote.values_mut().zip(groups.fetch_all(&requests)) {
@@ -185,6 +208,7 @@ impl<'a> Source<'a> {
                         Some(Detached::Paged(_, _, root_row)) => {
                             self.add_cached_bytes(root_row.len())
                         }
+                        Some(Detached::Withheld(_)) => self.add_cached_bytes(PLACEHOLDER_BYTES),
                         None => true,
                     };
                     self.prefetched.borrow_mut().insert(key, (time, state));
@@ -196,7 +220,7 @@ impl<'a> Source<'a> {
 
     /// Returns whether a value may be cached. Strings and small collections are cheap to reread, and
     /// a script may read any number of them. A paged collection is evicted by the size of its pages.
-    fn add_to_cache(&self, value: &Value) -> bool {
+    pub(super) fn add_to_cache(&self, value: &Value) -> bool {
         let is_paged = value.string_len().is_none()
             && matches!(value, Value::Collection(collection) if collection.bytes() > INLINE_BYTES);
         is_paged || !value.is_loaded() || self.add_cached_bytes(value.weight())
@@ -273,7 +297,7 @@ impl Speculation<'_> {
         if group == self.source.own {
             return self.read_base(|state| fetch.execute(state));
         }
-        self.source.has_spanned.set(true);
+        self.source.note_other_group();
         let groups = self.source.groups.as_ref().filter(|_| !self.must_retry());
         groups.and_then(|groups| groups.fetch(group, fetch)).or_else(|| self.fail_as_stale())
     }
@@ -337,18 +361,51 @@ impl Speculation<'_> {
                 (state.log_time(), key_state)
             });
         }
-        self.source.has_spanned.set(true);
+        self.source.note_other_group();
         if let Some(prefetched) = self.source.prefetched.borrow().get(key) {
             return Some(prefetched.clone());
         }
         let groups = self.source.remote_groups().filter(|_| !self.must_retry());
-        let expected = groups.and_then(|groups| self.source.expected.borrow_mut().get(key, groups));
+        let withholding = self
+            .source
+            .withholding
+            .filter(|_| groups.is_some_and(|groups| groups.is_remote(group)));
+        let expected = groups
+            .and_then(|groups| self.source.expected.borrow_mut().get(key, groups, withholding));
         if expected.is_some() {
             return expected;
         }
-        let fetch = Fetch::Keys(vec![Bytes::copy_from_slice(key)]);
+        let fetch = Fetch::keys(vec![Bytes::copy_from_slice(key)], withholding);
         let Fetched::Keys(time, mut states) = self.fetch(group, &fetch)? else { return None };
         states.pop().flatten().map(|state| (time, state)).or_else(|| self.fail_as_stale())
+    }
+
+    /// Queues the keys that were not read yet, so that the first read of one fetches them all.
+    pub(super) fn read_ahead(&self, keys: &mut dyn Iterator<Item = Bytes>) {
+        let Some(groups) = self.source.remote_groups() else { return };
+        let mut expected = self.source.expected.borrow_mut();
+        while !expected.is_full()
+            && let Some(key) = keys.next()
+        {
+            let is_known = self.changes.has_changed(&key)
+                || self.batch.changes.has_changed(&key)
+                || self.source.prefetched.borrow().contains_key(&key)
+                || self.cached_read(&key).is_some();
+            if !is_known {
+                expected.add(key, groups);
+            }
+        }
+    }
+
+    /// Returns a key's entry in the read set.
+    fn earlier_read(&self, key: &[u8]) -> Option<KeyRead> {
+        let read = |reads: &ReadSet| reads.keys.get(key).cloned();
+        read(&self.reads.borrow()).or_else(|| read(&self.batch.reads))
+    }
+
+    /// Returns a key's entry in the read set, if it has the record.
+    pub(super) fn cached_read(&self, key: &[u8]) -> Option<KeyRead> {
+        self.earlier_read(key).filter(KeyRead::is_cached)
     }
 
     /// Returns the key's version in the applied state, and adds it to the read set.
@@ -362,10 +419,9 @@ impl Speculation<'_> {
     }
 
     /// Returns the key's record in the applied state, and adds the key to the read set. Reads no
-    /// pages.
+    /// pages, and the value may be a [`Placeholder`].
     pub(super) fn base_record(&self, key: &[u8]) -> Option<Record> {
-        let cached = |reads: &ReadSet| reads.keys.get(key).cloned();
-        let earlier = cached(&self.reads.borrow()).or_else(|| cached(&self.batch.reads));
+        let earlier = self.earlier_read(key);
         if let Some(read) = earlier.as_ref().filter(|read| read.is_cached()) {
             return read.record.clone();
         }
@@ -402,10 +458,11 @@ impl Speculation<'_> {
     }
 
     /// Turns a key's state into a record, whose pages are fetched on demand.
-    fn open(&self, group: GroupId, key: &Bytes, state: KeyState) -> Option<Record> {
+    pub(super) fn open(&self, group: GroupId, key: &Bytes, state: KeyState) -> Option<Record> {
         let KeyState { version, expires, value } = state;
         let value = match value? {
             Detached::Whole(value) => value,
+            Detached::Withheld(summary) => Placeholder::value(summary, None),
             Detached::Paged(kind, location, root_row) => {
                 let loader = Arc::new(FetchedPages {
                     groups: Arc::clone(self.source.groups.as_ref()?),

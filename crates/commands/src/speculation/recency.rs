@@ -28,6 +28,12 @@ pub(super) struct Accesses {
     has_marked_effects: bool,
 }
 
+impl Accesses {
+    pub(super) fn keys(&self) -> Vec<Bytes> {
+        self.keys.borrow().iter().cloned().collect()
+    }
+}
+
 impl Speculation<'_> {
     pub(super) fn note_key_access(&self, key: &[u8]) {
         if self.source.logs_access

@@ -55,7 +55,7 @@ impl Speculation<'_> {
         read: &Read,
         assigned: &mut AssignedVersions,
     ) -> Reply {
-        let mut reply = read.execute(self);
+        let mut reply = self.execute_read(read);
         if let Some(key) = reported_key(read)
             && self.source.rules.assigned_versions()
             && self.changes.has_changed(key)

@@ -23,6 +23,7 @@ mod register;
 mod replay;
 mod rounds;
 mod runs;
+mod shipping;
 mod speculation;
 mod split;
 mod staged_load;

@@ -194,6 +194,9 @@ pub fn run_for(bug: InjectedBug) -> fn(u64) -> Checked {
             |seed| run_with(seed, &[Expiry])
         }
         VoteOutlivesExpiry => |seed| run_with(seed, &[Expiry, Pipelines, ClockSkew]),
+        HistoryUnshipped => |seed| {
+            run(seed, &OracleConfig { is_spread: true, ..OracleConfig::new(3, []) }).map(drop)
+        },
         KeyspaceUnvalidated => |seed| run_with(seed, &[KeyspaceInTransactions]),
         SlotsUncounted => {
             |seed| run_with(seed, &[KeyspaceInTransactions, KeyspaceWrites, Migration])

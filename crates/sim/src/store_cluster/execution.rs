@@ -16,6 +16,7 @@ use kontiki_kv::{Machine, MachineError};
 use kontiki_routing::RoutingTable;
 use kontiki_storage::engine::MemoryStore;
 use kontiki_types::{GroupId, Index, NodeId, Slot};
+use kontiki_values::hash64;
 
 /// A batch to execute.
 pub(super) struct Job {
@@ -61,6 +62,11 @@ impl Groups for SimGroups {
 
     fn libraries(&self) -> Option<&LibraryCache> {
         Some(&self.libraries)
+    }
+
+    /// Simulated values are small, so most batches get a lower limit than the server's.
+    fn eager_bytes_max(&self) -> u64 {
+        [0, 0, 24, 16 << 10][hash64(self.job.batch.log_time.0, b"eager") as usize % 4]
     }
 
     fn may_span(&self) -> bool {

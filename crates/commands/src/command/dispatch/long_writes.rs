@@ -78,6 +78,27 @@ impl Parsed {
     pub(crate) fn effort_in(&self, state: &dyn Access) -> usize {
         total_effort(std::slice::from_ref(self), &mut |key, pattern| work_in(state, key, pattern))
     }
+
+    /// Estimates the work of a single command on the values that it reads.
+    pub(crate) fn work_in(&self, state: &dyn Access) -> usize {
+        let pattern = |on: Option<Operand<'_>>| match self {
+            Self::Read(Read::Data(command)) => pattern(command, false, on),
+            Self::Write(Write::Data(command)) => pattern(command, true, on),
+            _ => Pattern::NONE,
+        };
+        let mut total = 0usize;
+        if !pattern(None).is_bounded() {
+            self.each_key(&mut |key| {
+                if !matches!(self, Self::Write(Write::Data(command)) if !command.reads(key))
+                    && let Some(value) = &state.peek(key)
+                {
+                    let operand = Operand { key, value, rules: state.rules() };
+                    total = total.saturating_add(pattern(Some(operand)).work(value));
+                }
+            });
+        }
+        total
+    }
 }
 
 fn work_in(state: &dyn Access, key: &Bytes, pattern: &dyn Fn(Operand<'_>) -> Pattern) -> usize {

@@ -379,7 +379,7 @@ impl Read {
             Self::Data(command) => command.cost(),
             Self::InDatabase { read, .. } | Self::Waiting { read, .. } => read.cost(),
             Self::Fetch { fetch, .. } => match **fetch {
-                Fetch::Keys(_) | Fetch::Script(_) => Cost::Value,
+                Fetch::Keys(_) | Fetch::KeysWithholding(..) | Fetch::Script(_) => Cost::Value,
                 _ => Cost::Long,
             },
             Self::IfLive { .. } | Self::IfKind { .. } | Self::Ready { .. } | Self::Wait { .. } => {

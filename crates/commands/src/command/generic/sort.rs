@@ -226,6 +226,7 @@ impl Sorting {
         let patterns = self.gets.iter().map(lookup);
         let steps = patterns.map(|steps| steps.saturating_mul(elements.len() as u64));
         steps.into_iter().try_for_each(|steps| state.meter().scan(key, steps))?;
+        expect_pattern_keys(state, key, &self.gets, &elements);
         let project = move |element: &Bytes, nth: usize| match self.gets.get(nth) {
             Some(pattern) => resolve_pattern(state, key, pattern, element, is_stored),
             None => Some(element.clone()),
@@ -264,6 +265,7 @@ impl Sorting {
             by => (by.as_ref(), self.is_alphabetic),
         };
         if !skips_sort || kind == Kind::Set {
+            expect_pattern_keys(state, key, by.map_or(&[], std::slice::from_ref), &elements);
             let items = elements.into_iter().map(|element| {
                 let value = match by {
                     Some(by) => resolve_pattern(state, key, by, &element, is_stored),
@@ -339,6 +341,30 @@ const SHORT_NAME_BYTES: usize = 256;
 /// Steps to build and hash each further byte of a key name.
 const STEPS_PER_NAME_BYTE: u64 = 4;
 
+/// Returns the key name that a pattern forms with an element, and its hash field, if any.
+fn substitute<'a>(pattern: &'a [u8], element: &[u8]) -> Option<(Vec<u8>, Option<&'a [u8]>)> {
+    let star = pattern.iter().position(|byte| *byte == b'*')?;
+    let (prefix, suffix) = (&pattern[..star], &pattern[star + 1..]);
+    let arrow = suffix.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < suffix.len());
+    let (suffix, field) = match arrow {
+        Some(at) => (&suffix[..at], Some(&suffix[at + 2..])),
+        None => (suffix, None),
+    };
+    Some(([prefix, element, suffix].concat(), field))
+}
+
+/// Announces the keys that patterns form with the elements. Long names are left out, since they are
+/// not paid for yet.
+fn expect_pattern_keys(state: &dyn Access, key: &[u8], patterns: &[Bytes], elements: &[Bytes]) {
+    let pairs = elements.iter().flat_map(|element| patterns.iter().map(move |it| (it, element)));
+    let mut keys = pairs
+        .filter(|(pattern, element)| pattern.len() + element.len() <= SHORT_NAME_BYTES)
+        .filter_map(|(pattern, element)| Some(substitute(pattern, element)?.0))
+        .filter(|name| !is_reserved(name))
+        .map(|name| Bytes::from(key_in(split_key(key).0, &name)));
+    state.expect_keys(&mut keys);
+}
+
 /// Resolves a pattern for one element: `#` is the element itself, `w_*` the string at the key
 /// formed by substituting the element, and `w_*->field` a field of the hash at that key.
 fn resolve_pattern(
@@ -353,14 +379,7 @@ fn resolve_pattern(
     }
     let excess = (pattern.len() + element.len()).saturating_sub(SHORT_NAME_BYTES);
     state.meter().work(excess as u64 * STEPS_PER_NAME_BYTE).ok()?;
-    let star = pattern.iter().position(|byte| *byte == b'*')?;
-    let (prefix, suffix) = (&pattern[..star], &pattern[star + 1..]);
-    let arrow = suffix.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < suffix.len());
-    let (suffix, field) = match arrow {
-        Some(at) => (&suffix[..at], Some(&suffix[at + 2..])),
-        None => (suffix, None),
-    };
-    let name = [prefix, element, suffix].concat();
+    let (name, field) = substitute(pattern, element)?;
     // Earlier cluster versions resolved reserved names, and their logs must replay with the same
     // effects.
     if is_reserved(&name) && (!is_stored || state.rules().reserved_names_skipped()) {

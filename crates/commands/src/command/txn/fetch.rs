@@ -2,7 +2,7 @@
 //!
 //! They ignore locks, and any replica may serve them: the participant validates them when it
 //! prepares. A large collection is fetched page by page, so the cost of a command depends on the
-//! elements that it touches.
+//! elements that it touches. A remote group is first asked to [withhold](super::shipment) large values.
 
 use bytes::Bytes;
 use kontiki_types::codec::{DecodeError, Field, Reader, fields, tagged};
@@ -10,13 +10,17 @@ use kontiki_types::{LogTime, Slot};
 use kontiki_values::collection::field_expiry::pages_version;
 use kontiki_values::collection::pages::PageLocation;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{Kind, Value};
+use kontiki_values::{Kind, Reply, Value};
 
+use super::shipment::{Shipment, Summary, Withholding};
 use crate::command::slot_ranges::{SlotRanges, split_served, to_ranges};
-use crate::{Access, Lookup};
+use crate::{Access, Lookup, Record};
 
 /// The size at which a response with several keys or pages is cut short.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// The first byte of a [`Detached::Withheld`], which is that of no [`Kind`].
+const WITHHELD: u8 = u8::MAX;
 
 /// A request for part of a group's state.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,6 +60,10 @@ pub enum Fetch {
     },
     /// The source of the cached script with this SHA-1.
     Script(Bytes),
+    /// Like [`Fetch::Keys`], but without the large values. Requires cluster version 7.
+    KeysWithholding(Vec<Bytes>, Withholding),
+    /// The result of a command. Requires cluster version 7.
+    Shipment(Box<Shipment>),
 }
 
 tagged!(Fetch, "fetch", {
@@ -66,6 +74,8 @@ tagged!(Fetch, "fetch", {
     5 => Scan { database, from, limit }
     6 => Random { database, choice }
     7 => Script { 0: sha1 }
+    8 => KeysWithholding { 0: keys, 1: withholding }
+    9 => Shipment { 0: shipment }
 });
 
 /// The response to a [`Fetch`].
@@ -82,6 +92,12 @@ pub enum Fetched {
     Count(u64),
     /// The keys of a scan, a random key, or a script's source.
     Strings(Vec<Bytes>),
+    /// For [`Fetch::Shipment`].
+    Result(Box<ShipmentResult>),
+    /// For [`Fetch::Shipment`]: a key has another version, or has migrated.
+    Conflict,
+    /// For [`Fetch::Shipment`]: the coordinator must execute the command itself.
+    Declined,
 }
 
 tagged!(Fetched, "fetched state", {
@@ -90,7 +106,30 @@ tagged!(Fetched, "fetched state", {
     3 => Keyspace { 0: time, 1: version, 2: slots }
     4 => Count { 0: count }
     5 => Strings { 0: strings }
+    6 => Result { 0: result }
+    7 => Conflict {}
+    8 => Declined {}
 });
+
+/// The result of a [`Shipment`].
+#[derive(Clone, Debug)]
+pub struct ShipmentResult {
+    pub(crate) reply: Reply,
+    /// The keys that the command has modified, with their new states.
+    pub(crate) changes: Vec<(Bytes, KeyState)>,
+    /// The keys whose access counts for LRU and LFU.
+    pub(crate) accessed: Vec<Bytes>,
+    /// The keyspace hits and misses.
+    pub(crate) lookups: (u64, u64),
+    /// See [`Parsed::work_in`](crate::command::Parsed::work_in).
+    pub(crate) work: u64,
+    /// The command's budget steps, beyond its own allowance.
+    pub(crate) steps: u64,
+    /// The budget's charge for the values that the history and the command have written.
+    pub(crate) written: u64,
+}
+
+fields!(ShipmentResult { reply, changes, accessed, lookups, work, steps, written });
 
 /// The state of one key.
 #[derive(Clone, Debug)]
@@ -112,11 +151,14 @@ pub enum Detached {
     Whole(Value),
     /// The root row of a collection whose pages are fetched on demand.
     Paged(Kind, PageLocation, Bytes),
+    /// A large value that stays in its group.
+    Withheld(Summary),
 }
 
 impl Field for Detached {
     fn put(&self, out: &mut Vec<u8>) {
         let (kind, location, bytes) = match self {
+            Self::Withheld(summary) => return (WITHHELD, *summary).put(out),
             Self::Paged(kind, location, root_row) => (*kind, Some(*location), root_row.clone()),
             Self::Whole(value) => match value.root_row() {
                 Some((location, root_row)) => (value.kind(), Some(location), root_row),
@@ -127,6 +169,9 @@ impl Field for Detached {
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        if reader.peek() == Some(WITHHELD) {
+            return <(u8, Summary)>::take(reader).map(|(_, summary)| Self::Withheld(summary));
+        }
         Ok(match Field::take(reader)? {
             (kind, (Some(location), root_row)) => Self::Paged(kind, location, root_row),
             (Kind::String, (None, bytes)) => Self::Whole(Value::String(bytes)),
@@ -141,21 +186,32 @@ impl KeyState {
         match &self.value {
             Some(Detached::Whole(value)) => value.weight(),
             Some(Detached::Paged(_, _, root_row)) => root_row.len(),
-            None => 0,
+            Some(Detached::Withheld(_)) | None => 0,
         }
     }
 
     /// Reads the state of a key, without loading any pages.
     pub(crate) fn of(state: &dyn Access, key: &[u8]) -> Self {
-        let found = Self::of_record(state, key);
+        Self::read(state, key, None)
+    }
+
+    fn read(state: &dyn Access, key: &[u8], withholding: Option<Withholding>) -> Self {
+        let found = Self::of_found(state.get_partial(key, Lookup::UNCOUNTED), withholding);
         if found.value.is_some() { found } else { Self { version: state.version(key), ..found } }
     }
 
     /// Like [`KeyState::of`], but gives an absent key version 0, which saves a lookup.
     pub(crate) fn of_record(state: &dyn Access, key: &[u8]) -> Self {
-        let Some(record) = state.get_partial(key, Lookup::UNCOUNTED) else {
-            return Self { version: 0, expires: None, value: None };
-        };
+        Self::of_found(state.get_partial(key, Lookup::UNCOUNTED), None)
+    }
+
+    /// Converts the result of a lookup.
+    pub(crate) fn of_found(record: Option<Record>, withholding: Option<Withholding>) -> Self {
+        let Some(record) = record else { return Self { version: 0, expires: None, value: None } };
+        if let Some(summary) = withholding.and_then(|it| it.summary(&record.value)) {
+            let value = Some(Detached::Withheld(summary));
+            return Self { version: record.version, expires: record.expires, value };
+        }
         let root_row = if record.value.is_loaded() { None } else { record.value.root_row() };
         let value = match root_row {
             Some((location, root_row)) => Detached::Paged(record.value.kind(), location, root_row),
@@ -166,11 +222,23 @@ impl KeyState {
 }
 
 impl Fetch {
-    /// Executes the request against a group's state.
+    /// Returns a request for the state of `keys`.
+    pub(crate) fn keys(keys: Vec<Bytes>, withholding: Option<Withholding>) -> Self {
+        match withholding {
+            Some(withholding) => Self::KeysWithholding(keys, withholding),
+            None => Self::Keys(keys),
+        }
+    }
+
+    /// Executes the request against a group's state. Declines a shipment, which could nest.
     pub fn execute(&self, state: &dyn Access) -> Fetched {
         let served = || split_served(state, &[(Slot::default(), Slot::LAST)]).0;
         match self {
-            Self::Keys(keys) => Fetched::Keys(state.log_time(), key_states(state, keys)),
+            Self::Keys(keys) => Fetched::Keys(state.log_time(), key_states(state, keys, None)),
+            Self::KeysWithholding(keys, withholding) => {
+                Fetched::Keys(state.log_time(), key_states(state, keys, Some(*withholding)))
+            }
+            Self::Shipment(_) => Fetched::Declined,
             Self::Pages { key, version, first, count } => {
                 let current = state.get(key).map(|record| {
                     let kind = record.value.kind();
@@ -204,10 +272,14 @@ impl Fetch {
     }
 }
 
-fn key_states(state: &dyn Access, keys: &[Bytes]) -> Vec<Option<KeyState>> {
+fn key_states(
+    state: &dyn Access,
+    keys: &[Bytes],
+    withholding: Option<Withholding>,
+) -> Vec<Option<KeyState>> {
     let read = |key: &Bytes| {
         let slot = Slot::of(key);
-        state.first_unserved(slot, slot).is_none().then(|| KeyState::of(state, key))
+        state.first_unserved(slot, slot).is_none().then(|| KeyState::read(state, key, withholding))
     };
     let bytes = |key: &Option<KeyState>| match key.as_ref().and_then(|key| key.value.as_ref()) {
         Some(Detached::Whole(value)) => value.weight(),

@@ -10,6 +10,7 @@ pub mod protocol;
 pub mod publish;
 pub(crate) mod record_access;
 pub mod resolved;
+pub mod shipment;
 pub(crate) mod shipped_values;
 pub mod staged_write;
 pub mod swap_db;

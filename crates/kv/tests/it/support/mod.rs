@@ -8,3 +8,4 @@ pub mod random_log;
 pub mod random_steps;
 pub mod redis;
 pub mod requests;
+pub mod two_groups;

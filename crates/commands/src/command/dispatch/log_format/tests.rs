@@ -28,6 +28,7 @@ use crate::command::txn::protocol::{Payload, Step, Txn};
 use crate::command::txn::publish::Publish;
 use crate::command::txn::record_access::RecordAccess;
 use crate::command::txn::resolved::{AwaitInvalidations, AwaitResolved};
+use crate::command::txn::shipment::{Shipment, Withholding};
 use crate::command::txn::staged_write::StagedWrite;
 use crate::command::txn::vote::DryRun;
 use crate::command::txn::watch::WatchAbsent;
@@ -403,6 +404,7 @@ fn coordinator_requests() -> Vec<Parsed> {
         .into(),
         Step::Resolve { id, is_committed: true }.into(),
     ];
+    let withholding = Withholding { now, bytes_max: 300 };
     let fetches = [
         Fetch::Keys(vec![key.clone()]),
         Fetch::Pages { key: key.clone(), version: 3, first: 4, count: 5 },
@@ -411,6 +413,13 @@ fn coordinator_requests() -> Vec<Parsed> {
         Fetch::Scan { database: 1, from: ScanPosition::of(&key), limit: 10 },
         Fetch::Random { database: 1, choice: 300 },
         Fetch::Script(key.clone()),
+        Fetch::KeysWithholding(vec![key.clone()], withholding),
+        Fetch::Shipment(Box::new(Shipment {
+            withholding,
+            versions: vec![(key.clone(), Some(300))],
+            history: vec![key.clone()],
+            command: key.clone(),
+        })),
     ];
     let mut requests = Vec::from(writes.map(Parsed::Write));
     requests.extend(fetches.map(|fetch| Parsed::Read(Read::Fetch { now, fetch: Box::new(fetch) })));
