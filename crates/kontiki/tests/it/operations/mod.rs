@@ -39,6 +39,7 @@ mod many_views;
 mod membership;
 mod monitoring;
 mod name_lookups;
+mod peer_traffic;
 mod procedures;
 mod recovery;
 mod restarts;

@@ -84,11 +84,18 @@ impl Nodes {
 
     /// Returns the command for a node with automatic membership.
     pub(crate) fn command(&self, id: u64, size: u64, settings: &[&str]) -> Command {
+        let mut command = self.command_with_memory(id, size, "32MiB");
+        command.args(settings);
+        command
+    }
+
+    /// Like [`Nodes::command`], with another `memory` setting.
+    pub(crate) fn command_with_memory(&self, id: u64, size: u64, memory: &str) -> Command {
         let mut command = Command::new(kontiki());
         command.args(["node", "--hostname", &format!("node{id}"), "--listen", &self.resp(id)]);
-        command.args(["--cluster-size", &size.to_string(), "--memory", "32MiB"]);
+        command.args(["--cluster-size", &size.to_string(), "--memory", memory]);
         command.args(["--peer-template", &format!("127.0.0.2{{id}}:{}", self.port + GRPC)]);
-        command.args(["--log-level", "info", "--dir"]).arg(self.data(id)).args(settings);
+        command.args(["--log-level", "info", "--dir"]).arg(self.data(id));
         command
     }
 
