@@ -20,8 +20,9 @@ use super::Groups;
 use super::working_set::{PageCharge, WorkingSet};
 use crate::command::txn::fetch::{Fetch, Fetched};
 
-/// The number of fetches that load a single page. A command on a few elements needs no more.
-const SINGLE_FETCHES: u32 = 16;
+/// The number of fetches that load a single page. A command on a few elements needs no more,
+/// although interior pages have no keys, so that each step of a search descends to a leaf.
+const SINGLE_FETCHES: u32 = 64;
 
 /// The base-2 logarithm of the most pages per fetch.
 const READAHEAD_BITS_MAX: u32 = 9;
