@@ -42,6 +42,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use bytes::Bytes;
 use kontiki_commands::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage};
 use kontiki_commands::command::probe::WriteProbe;
+use kontiki_commands::command::read_round::ReadRound;
 use kontiki_commands::command::run::{StaleReadVersions, StaleVersions};
 use kontiki_commands::command::txn::encoding::encode_field;
 use kontiki_commands::command::txn::staged_write::StagedWrite;
@@ -360,6 +361,9 @@ impl<S: Store> Machine<S> {
         if let Some(dry_run) = read.data() {
             return self.vote(dry_run).map(QueryAnswer::Reply);
         }
+        if let Some(round) = inner.data() {
+            return self.query_round(round, clock);
+        }
         // At log time, no key is due, so the read never waits for a tick.
         let clock = if read.allows_stale() { self.log_time() } else { clock };
         match self.admit_read(read, clock) {
@@ -516,6 +520,9 @@ impl<S: Store> Machine<S> {
         }
         if let Some(StaleReadVersions { reads }) = read.data() {
             reads.iter().for_each(|read| read.each_key(&mut |key| self.prefetch_row(key)));
+        }
+        for read in read.data().into_iter().flat_map(ReadRound::decode) {
+            read.each_key(&mut |key| self.prefetch_row(key));
         }
         read.each_key(&mut |key| self.prefetch_row(key));
     }

@@ -269,7 +269,11 @@ impl<S: Store> Access for QueryView<'_, S> {
             }
             Some(header)
         });
-        version(self.tables, self.rules, Slot::of(key), key, header, self.expired_by)
+        match header {
+            // A live key needs no slot.
+            Some(header) if !header.is_expired(self.expired_by) => header.version,
+            _ => version(self.tables, self.rules, Slot::of(key), key, header, self.expired_by),
+        }
     }
 
     /// Replaces the count of expired fields in the version by that of the live ones among `fields`.

@@ -311,6 +311,12 @@ injected_bugs! {
         "A leader executes scripts before it has applied its group's upgrade.";
     ProbeWithoutReadRound "probe-without-read-round"
         "A leader answers a write without effect from its own state, without a read round.";
+    ReadJoinsSentRound "read-joins-sent-round"
+        "A read takes the result of an equal one in a read round that is already in flight.";
+    SecondPhaseEarly "second-phase-early"
+        "A read's second phase starts before the other groups have answered its run's first.";
+    RoundPassesLocks "round-passes-locks"
+        "A read round executes the read of a locked key, instead of skipping it.";
     DigestIgnored "digest-ignored"
         "Reducers mix two different outputs of one map task.";
     ForgottenJobDeleted "forgotten-job-deleted"

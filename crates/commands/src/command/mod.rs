@@ -14,7 +14,8 @@
 //! | `numeric`, `glob`, `framework` | the building blocks of a command |
 //! | `slot_ranges`, `txn` | per-group parts of keyspace commands; two-phase commit steps |
 //! | `generic`, `types`, `scripting` | the commands |
-//! | `run`, `round`, `probe`, `staging` | a pipeline's commands, or several connections' writes, as one request; a write as a read; staged loading of large values |
+//! | `round`, `read_round` | many connections' writes, or their reads, as one request |
+//! | `run`, `probe`, `staging` | a pipeline's commands as one request; a write as a read; staged loading of large values |
 //! | `keyspace_read` | the steps of an atomic `KEYS` or `DBSIZE` across groups |
 //! | `settings`, `record` | the cluster-wide settings, and the record that holds them with the users |
 //! | `table` | lookup by name and by log tag, and parsing |
@@ -51,6 +52,7 @@ pub mod import;
 pub mod keyspace_read;
 pub(crate) mod numeric;
 pub mod probe;
+pub mod read_round;
 pub mod record;
 pub mod round;
 pub mod run;
@@ -314,6 +316,14 @@ pub enum Read {
         values: Vec<(Bytes, Option<txn::values::TransferredValue>)>,
         /// The read.
         read: Box<Read>,
+    },
+    /// GET, or one key of an MGET, in a [read round](read_round). Unlike a data command, it is
+    /// decoded without an allocation.
+    GetString {
+        /// The key.
+        key: Bytes,
+        /// Whether a value of another type reads as nil, as in MGET.
+        is_lenient: bool,
     },
     /// A query for the unresolved cross-group transactions. It
     /// is exempt from the ownership check.

@@ -14,6 +14,7 @@ use crate::command::framework::declare::{
 };
 use crate::command::framework::error;
 use crate::command::generic::keys::{MemoryUsage, ObjectUse};
+use crate::command::read_round::ReadRound;
 use crate::command::scripting::scripts;
 use crate::command::txn::locks::KEY_BYTES_MAX;
 use crate::command::{Parsed, Read, Write};
@@ -53,7 +54,7 @@ command! {
 }
 
 command! {
-    /// Like [`StaleVersions`], but with the [versions that validate](Read::push_versions) these reads.
+    /// Like [`StaleVersions`], but with the [versions that validate](Read::each_version) these reads.
     read 249: StaleReadVersions [] { reads: Vec<Parsed> }
 }
 
@@ -217,11 +218,27 @@ impl RunCommands {
 impl ReadRun {
     /// Iterates over the reads.
     pub fn iter(&self) -> impl Iterator<Item = &Read> {
-        self.reads.iter().map_while(|command| match command {
-            Parsed::Read(read) => Some(read),
-            Parsed::Write(_) => None,
-        })
+        reads_of(&self.reads)
     }
+}
+
+/// Iterates over commands, up to the first write.
+fn reads_of(commands: &[Parsed]) -> impl Iterator<Item = &Read> {
+    commands.iter().map_while(|command| match command {
+        Parsed::Read(read) => Some(read),
+        Parsed::Write(_) => None,
+    })
+}
+
+/// Returns the request for the first phase of validated reads.
+pub fn stale_versions(reads: &[Parsed]) -> Read {
+    // A read of hash fields is validated without the deadlines of the other fields.
+    if reads_of(reads).any(|read| read.hash_fields().is_some()) {
+        return StaleReadVersions { reads: reads.to_vec() }.into();
+    }
+    let mut keys = Vec::with_capacity(reads.len());
+    reads.iter().for_each(|read| read.each_key(&mut |key| keys.push(key.clone())));
+    StaleVersions { keys }.into()
 }
 
 impl ReadCommand for ReadRun {
@@ -248,21 +265,23 @@ impl ReadCommand for StaleVersions {
 impl ReadCommand for StaleReadVersions {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let mut versions = Vec::with_capacity(self.reads.len());
-        for command in &self.reads {
-            if let Parsed::Read(read) = command {
-                read.push_versions(state, &mut versions);
-            }
+        for read in reads_of(&self.reads) {
+            read.each_version(state, |version| {
+                versions.push(Reply::Integer(version.cast_signed()))
+            });
         }
         Ok(Reply::Array(versions))
     }
 }
 
 impl Read {
-    /// Returns whether the read is the first round of a validated run, which any replica answers
+    /// Returns whether the read is the first phase of a validated run, which any replica answers
     /// however stale it is.
     #[inline]
     pub fn allows_stale(&self) -> bool {
-        self.data::<StaleVersions>().is_some() || self.data::<StaleReadVersions>().is_some()
+        self.data::<StaleVersions>().is_some()
+            || self.data::<StaleReadVersions>().is_some()
+            || self.data().is_some_and(|round: &ReadRound| round.is_first_phase)
     }
 
     /// Returns the hash fields that the read depends on, if it depends on nothing else.
@@ -271,14 +290,12 @@ impl Read {
         if let Self::Data(command) = self { command.hash_fields() } else { None }
     }
 
-    /// Appends a version for each key, which changes whenever the read's reply may.
+    /// Calls `visit` with a version for each key, which changes whenever the read's reply may.
     #[inline]
-    pub fn push_versions(&self, state: &dyn Access, versions: &mut Vec<Reply>) {
+    pub fn each_version(&self, state: &dyn Access, mut visit: impl FnMut(u64)) {
         let fields = self.hash_fields();
         self.each_key(&mut |key| {
-            let version =
-                fields.map_or_else(|| state.version(key), |it| state.fields_version(key, it));
-            versions.push(Reply::Integer(version.cast_signed()));
+            visit(fields.map_or_else(|| state.version(key), |it| state.fields_version(key, it)));
         });
     }
 }

@@ -1,18 +1,29 @@
 //! Execution of [runs](kontiki_commands::command::run). A run ends before any command that cannot
-//! execute at once and cheaply, and its gateway then sends that command alone.
+//! execute at once and cheaply, and its gateway then sends that command alone. A
+//! [read round](kontiki_commands::command::read_round) skips such a read, and continues.
 
 use bytes::Bytes;
 use kontiki_commands::Access as _;
 use kontiki_commands::budget::{Budget, Scope, Usage};
+use kontiki_commands::command::read_round::{ReadRound, RoundAnswer};
 use kontiki_commands::command::run::{Prefix, ReadRun, WriteRun};
 use kontiki_commands::command::{Parsed, Read, Write};
+use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Index, LogTime};
 use kontiki_values::{Reply, Store};
 
 use super::Machine;
 use super::warm::Intent;
 use crate::query::QueryView;
+use crate::state::overlay::WARMED_KEYS_MAX;
 use crate::{MachineError, QueryAnswer, expiry};
+
+struct ExecutedRead {
+    reply: Reply,
+    effort: u64,
+    /// The earliest expiry of a key that the read found alive.
+    valid_until: u64,
+}
 
 impl<S: Store> Machine<S> {
     /// Applies a prefix of a run, and returns its replies.
@@ -101,29 +112,116 @@ impl<S: Store> Machine<S> {
                 }
                 _ => break,
             }
-            let usage = Usage::new(self.read_budget, Scope::Query);
-            let view = QueryView { meter: usage.meter(), ..self.view(clock) };
-            let lookups = self.query_lookups.counts();
-            let reply = read.execute(&view);
-            if run.with_versions {
-                valid_until = valid_until.min(view.valid_until.get());
-                read.push_versions(&view, &mut versions);
-            }
-            view.error.take().map_or(Ok(()), Err)?;
-            if view.needs_tick.get() {
-                self.query_lookups.undo(lookups);
-                if prefix.is_empty() {
-                    return Ok(QueryAnswer::Due);
+            let push = |version: u64| versions.push(Reply::Integer(version.cast_signed()));
+            match self.execute_admitted(read, clock, run.with_versions.then_some(push))? {
+                Some(executed) => {
+                    valid_until = valid_until.min(executed.valid_until);
+                    prefix.push(executed.reply, executed.effort);
                 }
-                break;
+                None if prefix.is_empty() => return Ok(QueryAnswer::Due),
+                None => break,
             }
-            prefix.push(reply, usage.effort());
         }
         let mut answer = vec![prefix.into_reply(), Reply::Array(versions)];
         if run.with_versions {
             self.append_window(&mut answer, valid_until);
         }
         self.page_failure().map_or(Ok(QueryAnswer::Reply(Reply::Array(answer))), Err)
+    }
+
+    /// Answers a round. Its reads are decoded a few at a time, so that they stay in the CPU's caches.
+    #[inline(never)]
+    pub(super) fn query_round(
+        &self,
+        round: &ReadRound,
+        clock: LogTime,
+    ) -> Result<QueryAnswer, MachineError> {
+        let mut answer = RoundAnswer::new(round, self.log_time());
+        let (mut reads, mut versions) = (round.decode(), Vec::new());
+        let mut chunk: Vec<Read> = Vec::with_capacity(WARMED_KEYS_MAX);
+        // At log time, no key is due.
+        let stale = self.view(self.log_time());
+        loop {
+            let mut keys = 0;
+            chunk.clear();
+            while keys < WARMED_KEYS_MAX
+                && let Some(read) = reads.next()
+            {
+                let before = keys;
+                read.each_key(&mut |_| keys += 1);
+                keys = keys.max(before + 1);
+                chunk.push(read);
+            }
+            if chunk.is_empty() || answer.is_full() {
+                break;
+            }
+            self.warm(|visit| chunk.iter().for_each(|read| read.each_key(visit)), Intent::Read);
+            for read in &chunk {
+                match round.is_first_phase {
+                    true => read.each_version(&stale, |version| answer.push_version(version)),
+                    false => self.execute_or_skip(read, clock, &mut versions, &mut answer)?,
+                }
+            }
+        }
+        match stale.error.take().or_else(|| self.page_failure()) {
+            Some(error) => Err(error),
+            None => Ok(QueryAnswer::Reply(answer.into_reply())),
+        }
+    }
+
+    /// Executes a read of a round, unless it would wait or is expensive. `versions` is a scratch buffer.
+    #[inline]
+    fn execute_or_skip(
+        &self,
+        read: &Read,
+        clock: LogTime,
+        versions: &mut Vec<u64>,
+        answer: &mut RoundAnswer,
+    ) -> Result<(), MachineError> {
+        let is_admitted = match injected(InjectedBug::RoundPassesLocks) {
+            true => self.state.reject_if_closed(read).is_none(),
+            false => self.admit_read(read, clock).is_ok(),
+        };
+        let lookups = self.query_lookups.counts();
+        versions.clear();
+        if is_admitted
+            && !answer.is_full()
+            && !ReadRound::is_placeholder(read)
+            && !self.is_long_read(read, clock)
+            && let Some(ExecutedRead { reply, effort, valid_until }) =
+                self.execute_admitted(read, clock, Some(|version| versions.push(version)))?
+        {
+            if !answer.push(&reply, effort, valid_until, versions) {
+                self.query_lookups.undo(lookups);
+            }
+        } else {
+            answer.skip();
+        }
+        Ok(())
+    }
+
+    /// Executes a read of a run or a round, and passes its keys' versions to `on_version`. Returns
+    /// `None` if the read must wait for a tick.
+    #[inline(always)]
+    fn execute_admitted(
+        &self,
+        read: &Read,
+        clock: LogTime,
+        on_version: Option<impl FnMut(u64)>,
+    ) -> Result<Option<ExecutedRead>, MachineError> {
+        let usage = Usage::new(self.read_budget, Scope::Query);
+        let view = QueryView { meter: usage.meter(), ..self.view(clock) };
+        let lookups = self.query_lookups.counts();
+        let (reply, valid_until) = (read.execute(&view), view.valid_until.get());
+        if let Some(on_version) = on_version {
+            read.each_version(&view, on_version);
+        }
+        view.error.take().map_or(Ok(()), Err)?;
+        if view.needs_tick.get() {
+            self.query_lookups.undo(lookups);
+            return Ok(None);
+        }
+        Ok(Some(ExecutedRead { reply, effort: usage.effort(), valid_until }))
     }
 
     /// Returns whether a read would be [offloaded](Machine::query_or_offload).

@@ -1,12 +1,14 @@
 //! Runs: their commands have the results of separate entries, and replicas end them at the same one.
 
+use kontiki_commands::command::read_round::{ReadRound, RoundResult, RoundResults};
 use kontiki_commands::command::run::{ReadRun, WriteRun, may_be_logged};
 use kontiki_commands::command::{Parsed, Read, Spread, parse};
-use kontiki_kv::Verdict;
-use kontiki_types::Slot;
+use kontiki_kv::{QueryAnswer, Verdict};
+use kontiki_types::codec::Field;
+use kontiki_types::{LogTime, Slot};
 use kontiki_values::Reply;
 
-use crate::support::group::{Group, Write, bulk, parsed};
+use crate::support::group::{Group, Write, bulk, parsed, read};
 use crate::support::requests::{FAMILIES, Random, request};
 
 fn execute(group: &mut Group, commands: &[Parsed]) -> Vec<Reply> {
@@ -83,6 +85,50 @@ fn parts_of_cross_group_reads_report_when_they_are_valid() {
     for read in [dated, ReadRun { reads, with_versions: true }.into()] {
         let Reply::Array(answer) = group.execute_read(&read) else { panic!("{read:?}") };
         assert_eq!(answer[2..], [20, 50].map(Reply::Integer));
+    }
+}
+
+#[test]
+fn round_skips_the_reads_that_would_wait_or_are_large() {
+    let mut group = Group::upgraded();
+    for request in ["SET due v PXAT 30", "SETRANGE large 70000 x", "SET held v", "SET a v PXAT 90"]
+    {
+        group.run(request);
+    }
+    group.tick(20);
+    let mut reads = Vec::new();
+    for request in ["GET due", "GET large", "MGET a held", "GET a"] {
+        read(request).put(&mut reads);
+    }
+    let (reads, traits) = (reads.into(), Default::default());
+    let round = ReadRound { reads, is_first_phase: false, answer_bytes: 0, traits };
+    let query = |round: ReadRound| match group.reopened().query(&round.into(), LogTime(40)) {
+        Ok(QueryAnswer::Reply(Reply::Bulk(answer))) => answer,
+        other => panic!("{other:?}"),
+    };
+    let versions = query(ReadRound { is_first_phase: true, ..round.clone() });
+    let (versions, answer) = (versions.as_chunks().0, query(round.without(|key| key == "held")));
+    assert_eq!((versions.len(), versions[4]), (5, group.version("a").to_le_bytes()));
+
+    let (mut results, mut reply) = (RoundResults::new(&answer), Vec::new());
+    bulk("v").put(&mut reply);
+    let expected = RoundResult { valid_until: 90, versions: &versions[4..], reply: &reply };
+    assert_eq!(
+        [1, 1, 2, 1, 1].map(|keys| results.take(keys)),
+        [None, None, None, Some(expected), None]
+    );
+    assert_eq!(results.log_time, 20);
+}
+
+#[test]
+fn inline_read_of_a_string_matches_get_and_mget() {
+    let mut group = Group::upgraded();
+    group.run("SET string v");
+    group.run("RPUSH list v");
+    for key in ["string", "list", "none"] {
+        let get = |is_lenient| group.execute_read(&Read::GetString { key: key.into(), is_lenient });
+        assert_eq!(get(false), group.query(&format!("GET {key}")));
+        assert_eq!(Reply::Array(vec![get(true)]), group.query(&format!("MGET {key}")));
     }
 }
 

@@ -16,7 +16,7 @@ use crate::command::import::{LOADING, is_following, is_loading};
 use crate::command::txn::encoding::encode_field;
 use crate::command::txn::shipped_values;
 use crate::command::txn::values::{TransferredValue, Values};
-use crate::command::{Command, Parsed, Read, Shared, Write, slot_ranges};
+use crate::command::{Command, Parsed, Read, Shared, Write, slot_ranges, strings};
 use crate::{Access, AccessMut, EventClass, Record};
 
 impl Write {
@@ -134,6 +134,8 @@ impl Read {
             Self::Ready { attempts, .. } => blocking::check_ready(state, attempts),
             Self::Begin { reads } => blocking::begin_reads(state, reads),
             Self::Wait { .. } => Reply::Nil,
+            Self::GetString { key, is_lenient } => strings::string_reply(state, key)
+                .unwrap_or_else(|error| if *is_lenient { Reply::Nil } else { error }),
             Self::GetWithVersion { key } => get_with_version(state, key),
             Self::Fetch { fetch, .. } => Reply::Bulk(encode_field(&fetch.execute(state))),
             Self::Waiting { read, .. } => read.execute(state),

@@ -143,6 +143,7 @@ tagged!(Read, "read", {
     235 => Waiting { since, read }
     236 => WithValues { values, read }
     237 => Keyspace { slots, step }
+    246 => GetString { key, is_lenient }
 } else Data tags::read_decoder);
 
 /// The encoding of a command nested in a transaction.

@@ -25,6 +25,7 @@ use crate::command::generic::keyspace::{DbSize, Flush};
 use crate::command::import::{ImportFence, ImportStep, RaiseImportEpoch};
 use crate::command::keyspace_read::AdvanceTime;
 use crate::command::probe::{ValidateReads, WriteProbe};
+use crate::command::read_round::{ReadRound, ValidatedRun};
 use crate::command::record::{AwaitRecord, CopyRecord};
 use crate::command::round::WriteRound;
 use crate::command::run::{AwaitedKeys, ReadRun, StaleReadVersions, StaleVersions, WriteRun};
@@ -130,7 +131,8 @@ static CLASSES: [[Class; 256]; 2] = classes! {
         BZPop GeoDist GeoRefused ZCard ZCount ZRank ZRankWithScore ZRefused ZScore
         IfGroup XAck XLen XSetId
         // Scripts and runs count by their commands.
-        Eval ExecScripts Fcall ReadRun WriteRun WriteRound WriteProbe ValidateReads DryRun
+        Eval ExecScripts Fcall ReadRound ReadRun ValidatedRun WriteRun WriteRound WriteProbe
+        ValidateReads DryRun
         KeepScript ScriptExists ScriptKill ScriptLoad ScriptText FunctionDelete FunctionDump
         FunctionFlush FunctionKill FunctionList FunctionLoad FunctionRestore FunctionStats
         KeepLibraries LibrariesOf RefusedCall AllUsers ChangeUser DeleteUsers

@@ -294,9 +294,10 @@ impl Read {
     fn each_key_of_any<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
         match self {
             Self::Data(command) => command.each_key(visit),
-            Self::IfLive { key, .. } | Self::IfKind { key, .. } | Self::GetWithVersion { key } => {
-                visit(key)
-            }
+            Self::IfLive { key, .. }
+            | Self::IfKind { key, .. }
+            | Self::GetString { key, .. }
+            | Self::GetWithVersion { key } => visit(key),
             Self::InDatabase { read, .. } | Self::Waiting { read, .. } => read.each_key(visit),
             Self::Versions { keys } | Self::Values { keys } => keys.iter().for_each(visit),
             Self::WithValues { values, read } => {
@@ -382,9 +383,11 @@ impl Read {
                 Fetch::Keys(_) | Fetch::KeysWithholding(..) | Fetch::Script(_) => Cost::Value,
                 _ => Cost::Long,
             },
-            Self::IfLive { .. } | Self::IfKind { .. } | Self::Ready { .. } | Self::Wait { .. } => {
-                Cost::Lookup
-            }
+            Self::IfLive { .. }
+            | Self::IfKind { .. }
+            | Self::GetString { .. }
+            | Self::Ready { .. }
+            | Self::Wait { .. } => Cost::Lookup,
             Self::Versions { keys } => Cost::for_lookups(keys.len()).max(Cost::Value),
             Self::KeysOfSlots { .. } => Cost::Long,
             Self::Keyspace { step, .. } => match &**step {

@@ -55,6 +55,7 @@ fn reads_imported_data(read: &Read) -> bool {
         Read::IfLive { .. }
         | Read::IfKind { .. }
         | Read::KeysOfSlots { .. }
+        | Read::GetString { .. }
         | Read::GetWithVersion { .. }
         | Read::Values { .. }
         | Read::WithValues { .. } => true,

@@ -71,6 +71,7 @@ pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 25
     }
     add_all(&mut encodings, &run::ENCODINGS);
     add_all(&mut encodings, &round::ENCODINGS);
+    add_all(&mut encodings, &crate::command::read_round::ENCODINGS);
     add_all(&mut encodings, &crate::command::probe::ENCODINGS);
     add_all(&mut encodings, &import::ENCODINGS);
     add_all(&mut encodings, &staging::ENCODINGS);

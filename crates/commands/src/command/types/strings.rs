@@ -689,7 +689,8 @@ const SUBSTR: Entry = Entry::new("substr", 4, Group::String, "1.0.0")
     .doc("O(N) in the length of the answer", "Older name of GETRANGE.");
 
 /// Returns the string at `key` as a reply, or nil if the key is absent.
-fn string_reply(state: &dyn Access, key: &[u8]) -> Result<Reply, Reply> {
+#[inline]
+pub(crate) fn string_reply(state: &dyn Access, key: &[u8]) -> Result<Reply, Reply> {
     Ok(look_up_string(state, key)?.map_or(Reply::Nil, |record| Reply::Bulk(record.value)))
 }
 

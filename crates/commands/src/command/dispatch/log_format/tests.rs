@@ -9,6 +9,7 @@ use crate::command::import::{
 };
 use crate::command::keyspace_read::{AdvanceTime, KeyspaceQuery, KeyspaceStep};
 use crate::command::probe::{ValidateReads, WriteProbe};
+use crate::command::read_round::{ReadRound, ReadTraits, ValidatedRun};
 use crate::command::record::{AwaitRecord, CopyRecord};
 use crate::command::round::{RoundMember, WriteRound};
 use crate::command::run::{
@@ -423,6 +424,7 @@ fn coordinator_requests() -> Vec<Parsed> {
     ];
     let mut requests = Vec::from(writes.map(Parsed::Write));
     requests.extend(fetches.map(|fetch| Parsed::Read(Read::Fetch { now, fetch: Box::new(fetch) })));
+    let traits = ReadTraits::default();
     requests.extend([
         Parsed::Read(Read::InDoubt {}),
         Parsed::Read(Read::WithValues {
@@ -437,6 +439,9 @@ fn coordinator_requests() -> Vec<Parsed> {
         parse_line("INCR k").with_no_touch(true),
         parse_line("EVAL_RO text 0 v").without_seed(),
         parse_line("FCALL f 1 k v").without_seed(),
+        ReadRound { reads: key.clone(), is_first_phase: true, answer_bytes: 9, traits }.into(),
+        Parsed::Read(Read::GetString { key: key.clone(), is_lenient: true }),
+        ValidatedRun { records: key.clone(), reply_bytes: 9, traits }.into(),
         StaleVersions { keys: vec![key.clone()] }.into(),
         StaleReadVersions { reads: vec![parse_line("HGET k f")] }.into(),
         WriteProbe::new(txn.coordinator_slot, evalsha()).into(),
