@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_commands::command::Write;
+use kontiki_commands::command::read_round::ValidatedRun;
 use kontiki_commands::command::run::ReadRun;
+use kontiki_commands::command::{Read, Write};
 use kontiki_commands::{Body, Proposal};
 use kontiki_routing::RequestBody;
 use kontiki_shard::balance::{Loads, SlotLoad};
@@ -39,32 +40,42 @@ pub(crate) struct LoadStats {
 impl LoadStats {
     /// Counts a request that is addressed to `slot`. A run counts once for each of its keys.
     pub(crate) fn count(&mut self, slot: Slot, request: &RequestBody) {
-        let is_run = match request {
-            RequestBody::Read(read) if read.allows_stale() => return,
-            RequestBody::Read(read) => read.data::<ReadRun>().is_some(),
-            RequestBody::Write(write) => Proposal::is_run(&write.proposal),
-        };
-        if !is_run {
-            return self.add(slot, 1);
-        }
-        if self.runs_to_skip > 0 {
-            self.runs_to_skip -= 1;
-            return;
-        }
-        self.runs_to_skip = RUN_SAMPLING - 1;
         match request {
-            RequestBody::Read(read) => {
-                read.each_key(&mut |key| self.add(Slot::of(key), RUN_SAMPLING))
+            RequestBody::Read(read) if read.allows_stale() => {}
+            RequestBody::Read(read) if read.data::<ReadRun>().is_some() => {
+                if self.samples_run() {
+                    self.add_sample(read);
+                }
             }
-            RequestBody::Write(write) => {
-                if let Ok(Proposal { body: Body::Write(request), .. }) =
-                    Proposal::decode(&write.proposal)
+            RequestBody::Write(write) if Proposal::is_run(&write.proposal) => {
+                if self.samples_run()
+                    && let Ok(Proposal { body: Body::Write(request), .. }) =
+                        Proposal::decode(&write.proposal)
                     && let Ok(run) = Write::decode(&request.command)
                 {
                     run.each_key(&mut |key| self.add(Slot::of(key), RUN_SAMPLING));
                 }
             }
+            _ => self.add(slot, 1),
         }
+    }
+
+    /// Counts a run that goes into read rounds.
+    pub(crate) fn count_validated(&mut self, run: &ValidatedRun) {
+        if self.samples_run() {
+            run.decode().for_each(|read| self.add_sample(&read));
+        }
+    }
+
+    fn add_sample(&mut self, read: &Read) {
+        read.each_key(&mut |key| self.add(Slot::of(key), RUN_SAMPLING));
+    }
+
+    /// Returns whether the next run is counted.
+    fn samples_run(&mut self) -> bool {
+        let is_due = self.runs_to_skip == 0;
+        self.runs_to_skip = if is_due { RUN_SAMPLING - 1 } else { self.runs_to_skip - 1 };
+        is_due
     }
 
     fn add(&mut self, slot: Slot, requests: u32) {

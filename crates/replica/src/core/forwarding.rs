@@ -115,9 +115,13 @@ impl Core {
         // If the only node that ever received the write rejects it, it is in no log.
         let is_definite = request.was_sent_only_to(from);
         // Large replies are cheaper to read locally. One that was not sent is retried locally right
-        // away, unless it must come from the leader.
+        // away, unless it must come from the leader. A round's answer consists of small replies.
         let group = request.group();
-        if request.is_read() && self.context.replicas.serves(group) && answer.is_large() {
+        if request.is_read()
+            && self.context.replicas.serves(group)
+            && answer.is_large()
+            && !self.is_read_round(request.routed().caller)
+        {
             self.forwarder.on_large_reply(self.context.now);
             let is_local = match (&answer, self.forwarder.get(number)) {
                 (ForwardedAnswer::Deferred(_), Some(it)) => {

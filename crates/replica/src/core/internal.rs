@@ -9,6 +9,7 @@ use kontiki_values::Reply;
 
 use crate::control::ReconcilerCall;
 use crate::peer::ForwardedId;
+use crate::routing::read_rounds::RoundId;
 use crate::routing::write_rounds::Round;
 use crate::txn::messages::StepTicket;
 
@@ -30,6 +31,7 @@ pub(super) enum InternalCaller {
     /// The write probe with this batch id, whose read set this group validates.
     Validation(u64, GroupId),
     WriteRound(Round),
+    ReadRound(RoundId),
     Reconciler(ReconcilerCall),
     Libraries(LibraryRead),
 }

@@ -15,6 +15,7 @@ mod internal;
 mod invalidation;
 mod libraries;
 mod messaging;
+mod read_rounds;
 mod record;
 mod replicas;
 mod resources;
@@ -55,7 +56,7 @@ use crate::peer::{
 use crate::record::{EffectiveSettings, GossipedSettings, RecordCache};
 use crate::replicas::{ConsistencyChecks, FailureDetector, Replicas};
 use crate::routed_request::{Returned, Routed};
-use crate::routing::{Forwarder, ReplyWindows, Router, WriteBatcher, WriteRounds};
+use crate::routing::{Forwarder, ReadRounds, ReplyWindows, Router, WriteBatcher, WriteRounds};
 use crate::txn::contention::Contention;
 use crate::txn::messages::TxnOutput;
 use internal::InternalRequests;
@@ -151,6 +152,7 @@ pub struct Core {
     contention: Contention,
     libraries: LibraryReads,
     write_probes: write_probes::WriteProbes,
+    read_rounds: ReadRounds,
     router: Router,
     forwarder: Forwarder,
     reply_windows: ReplyWindows,
@@ -206,6 +208,7 @@ impl Core {
             contention: Contention::default(),
             libraries: LibraryReads::default(),
             write_probes: BTreeMap::new(),
+            read_rounds: ReadRounds::default(),
             router: Router::default(),
             forwarder: Forwarder::default(),
             reply_windows: ReplyWindows::default(),
@@ -459,6 +462,7 @@ impl Core {
             self.release_writes();
         }
         self.send_write_rounds();
+        self.send_read_rounds();
         // Flushing a group can return requests, and rerouting those can dirty other groups.
         while let Some(dirty) = self.context.replicas.take_dirty() {
             for &group in &dirty {
@@ -469,6 +473,7 @@ impl Core {
             }
             self.context.replicas.recycle_dirty(dirty);
             self.drain_returned();
+            self.send_read_rounds();
         }
         self.process_leader_changes();
         self.broadcast_changes();

@@ -67,7 +67,9 @@ impl Core {
 
     /// Takes over a read that is for the gateway itself. Returns whether `read` is one.
     pub(super) fn intercept_local_read(&mut self, caller: Caller, read: &Read) -> bool {
-        if read.data::<AwaitRecord>().is_some() {
+        if let Some(run) = read.data() {
+            self.start_validated_run(caller, run);
+        } else if read.data::<AwaitRecord>().is_some() {
             self.context.effects.push(Effect::SpreadRecord { caller });
         } else if read.data::<AwaitInvalidations>().is_some() {
             self.answer_after_invalidations(caller);

@@ -35,6 +35,7 @@ use crate::effect::Effect;
 use crate::group::{Group, SCRIPT_TIMEOUT, staging_time};
 use crate::peer::ForwardedAnswer;
 use crate::routed_request::{ReturnReason, Returned, Routed, needs_leader, timeout_failure};
+use crate::routing::ReadRounds;
 use crate::routing::forwarding::InFlight;
 use crate::txn::messages::StepResult;
 
@@ -189,13 +190,14 @@ impl Core {
     /// serve it.
     pub(super) fn prefers_leader(&self, group: GroupId, routed: &Routed) -> bool {
         let RequestBody::Read(read) = &routed.request else { return false };
+        let is_round = self.is_read_round(routed.caller);
         // The caller chose this node deliberately.
-        if routed.caller.is_internal() || matches!(routed.to, Target::Replica(_)) {
+        if routed.caller.is_internal() && !is_round || matches!(routed.to, Target::Replica(_)) {
             return false;
         }
         let improves_cache_locality = || {
             self.forwarder.prefers_leader_cache(self.context.now)
-                && matches!(routed.to, Target::Slot(_))
+                && (is_round || matches!(routed.to, Target::Slot(_)))
                 && self.context.gossip.leads_data_group()
         };
         (needs_leader(read) || improves_cache_locality() || self.maxmemory.tracks_access())
@@ -266,6 +268,9 @@ impl Core {
                 self.on_validation(batch, group, answer)
             }
             Some(InternalCaller::WriteRound(round)) => self.on_round_answer(round, answer),
+            Some(InternalCaller::ReadRound(id)) => {
+                self.with_read_rounds(|rounds, context| rounds.on_answer(id, answer, context));
+            }
             Some(InternalCaller::Libraries(purpose)) => self.on_library_answer(purpose, answer),
         }
     }
@@ -336,7 +341,11 @@ impl Core {
                     };
                     return self.context.frames.to(node).answer(forwarded_id, &answer);
                 }
-                Some(kept @ (InternalCaller::Libraries(_) | InternalCaller::WriteRound(_))) => {
+                Some(
+                    kept @ (InternalCaller::Libraries(_)
+                    | InternalCaller::ReadRound(_)
+                    | InternalCaller::WriteRound(_)),
+                ) => {
                     self.internal.insert(routed.caller.ticket, kept);
                 }
                 Some(InternalCaller::Probe(caller, to)) => {
@@ -465,6 +474,7 @@ impl Core {
         for request in self.forwarder.take_moved(&configuration) {
             self.queues.returned.push_back(request.into_returned(ReturnReason::Moved));
         }
+        self.with_read_rounds(ReadRounds::dissolve_moved);
         self.router.reset_backoffs(self.context.now, |_| true);
         self.reregister_for_owners();
         self.drain_returned();

@@ -1,9 +1,10 @@
 //! The unanswered requests that no local replica holds: parked or delayed in the [`Router`], held
-//! by the [`WriteBatcher`], or sent to a peer by the [`Forwarder`].
+//! by the [`WriteBatcher`], collected in [`ReadRounds`], or sent to a peer by the [`Forwarder`].
 
 mod batching;
 pub(crate) mod forwarding;
 mod parked;
+pub(crate) mod read_rounds;
 pub(crate) mod release_0_6;
 pub(crate) mod reply_window;
 pub(crate) mod write_rounds;
@@ -19,6 +20,7 @@ use parked::{PROBE_BACKOFF_MIN, ParkedRequests};
 
 pub(crate) use batching::WriteBatcher;
 pub(crate) use forwarding::Forwarder;
+pub(crate) use read_rounds::ReadRounds;
 pub(crate) use reply_window::ReplyWindows;
 pub(crate) use write_rounds::WriteRounds;
 

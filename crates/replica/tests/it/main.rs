@@ -11,6 +11,7 @@ mod notifications;
 mod publications;
 mod pubsub;
 mod quiescence;
+mod read_rounds;
 mod rejected_writes;
 mod routing;
 mod speculation;

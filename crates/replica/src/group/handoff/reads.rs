@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kontiki_commands::command::read_round::ReadRound;
 use kontiki_commands::command::run::AwaitedKeys;
 use kontiki_routing::{PendingRead, Response};
 use kontiki_types::{Index, Instant};
@@ -40,10 +41,11 @@ impl HeldReads {
 }
 
 impl Group {
-    /// Queues a read for a read index, once the hand-offs of its keys have ended.
+    /// Queues a read for a read index, once the hand-offs of its keys have ended. A round skips the
+    /// reads of those keys instead.
     pub(in crate::group) fn read_after_handoffs(
         &mut self,
-        read: PendingRead,
+        mut read: PendingRead,
         node: &mut GroupContext<'_>,
     ) {
         if let Some(AwaitedKeys { keys }) = read.read.data() {
@@ -52,6 +54,12 @@ impl Group {
             return node.answer(read.caller, Response::Reply(Reply::Array(awaited)));
         }
         let HeldReads { keys, reads } = &mut self.reads.held;
+        if !keys.is_empty()
+            && let Some(round) = read.read.data::<ReadRound>()
+            && !round.is_first_phase
+        {
+            read.read = round.without(|key| keys.contains_key(key)).into();
+        }
         let mut pushed = None;
         if !keys.is_empty() && reads.len() < node.config.waiting_max {
             read.read.each_key(&mut |key| pushed = pushed.max(keys.get(key).map(|it| it.pushed)));
