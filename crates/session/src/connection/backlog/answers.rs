@@ -12,7 +12,7 @@ use crate::connection::operation::reads::ReadsResult;
 use crate::connection::plan::run::ReadPath;
 use crate::connection::queue::item::CommandState;
 use crate::connection::reply::errors::error;
-use crate::connection::reply::size::limit_size;
+use crate::connection::reply::size::{limit_size, reply_bytes};
 use crate::host::Host;
 
 /// The number of reads below which a run that ends in a conflict has made too little progress.
@@ -61,7 +61,7 @@ impl Connection {
                 reads.accept(part, answer);
                 if run.unanswered.contains(&true) {
                     backlog.run = Some(Run { kind: RunKind::Reads(reads), ..run });
-                } else if reads.next_round() {
+                } else if reads.next_phase() {
                     self.backlogs.send_reads(
                         index,
                         reads,
@@ -88,7 +88,7 @@ impl Connection {
             Response::Reply(Reply::Array(replies)) if replies.len() <= length => {
                 self.backlogs.all[index].commands.adapt_length(replies.len(), length);
                 if replies.len() < length {
-                    self.backlogs.all[index].read_path = ReadPath::Unlogged;
+                    self.backlogs.all[index].read_path = ReadPath::Direct;
                 }
                 return self.complete(index, replies, host);
             }
@@ -114,21 +114,27 @@ impl Connection {
     }
 
     fn end_reads(&mut self, index: usize, length: usize, result: ReadsResult, host: &dyn Host) {
-        let ReadsResult { replies, has_conflict, failures } = result;
+        let ReadsResult { replies, has_conflict, is_skipped, reply_bytes, unavailable } = result;
         let backlog = &mut self.backlogs.all[index];
-        let is_contended = has_conflict && replies.len() < PROGRESS_MIN.min(length);
-        backlog.conflicts = if is_contended { backlog.conflicts + 1 } else { 0 };
-        if backlog.conflicts >= CONFLICTS_MAX {
-            backlog.read_path = ReadPath::Logged;
-        }
-        // Keep the length for the run that takes locks, unless it turns out that none can.
-        if !is_contended || backlog.conflicts > CONFLICTS_MAX {
-            backlog.commands.adapt_length(replies.len(), length);
+        backlog.reply_bytes = reply_bytes.unwrap_or(backlog.reply_bytes);
+        if is_skipped {
+            // The conflicts still count, or skips between them could starve the reads.
+            backlog.read_path = ReadPath::Direct;
+        } else {
+            let is_contended = has_conflict && replies.len() < PROGRESS_MIN.min(length);
+            backlog.conflicts = if is_contended { backlog.conflicts + 1 } else { 0 };
+            if backlog.conflicts >= CONFLICTS_MAX {
+                backlog.read_path = ReadPath::Logged;
+            }
+            // Keep the length for the run that takes locks, unless it turns out that none can.
+            if !is_contended || backlog.conflicts > CONFLICTS_MAX {
+                backlog.commands.adapt_length(replies.len(), length);
+            }
         }
         self.complete(index, replies, host);
-        failures
-            .into_iter()
-            .for_each(|(group, failure)| self.fail_backlog(index, Some(group), failure, host));
+        for group in unavailable {
+            self.fail_backlog(index, Some(group), Failure::Unavailable, host);
+        }
     }
 
     /// Answers the first commands of the backlog.
@@ -193,7 +199,12 @@ impl Connection {
             };
             self.fail_backlog(index, group, failure, host);
         }
-        self.backlogs.all[index].has_operation = false;
+        let backlog = &mut self.backlogs.all[index];
+        backlog.has_operation = false;
+        // A round may have skipped the command for its size, and should not be tried with the next.
+        if let (Progress::Done(reply), None) = (&progress, backlog.slot) {
+            backlog.reply_bytes = backlog.reply_bytes.max(reply_bytes(reply));
+        }
         self.set_progress(index, ticket, progress);
     }
 

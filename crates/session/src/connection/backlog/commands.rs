@@ -86,6 +86,11 @@ impl BacklogCommands {
         self.commands.range(..self.length_max.min(self.commands.len()))
     }
 
+    /// Returns the first command, unless it must be sent alone because a run could not execute it.
+    pub(super) fn first_candidate(&self) -> Option<&DataCommand> {
+        self.commands.front().filter(|_| self.length_max > 1)
+    }
+
     /// Adapts the length of runs, after `executed` of `sent` commands took effect.
     pub(super) fn adapt_length(&mut self, executed: usize, sent: usize) {
         let basis = if executed < sent { executed } else { self.length_max };

@@ -76,6 +76,8 @@ struct Backlog {
     alone: Option<Box<DataCommand>>,
     read_path: ReadPath,
     conflicts: u32,
+    /// The expected size of the reply to a read in a validated run.
+    reply_bytes: usize,
 }
 
 /// A run in flight.
@@ -220,8 +222,8 @@ impl Backlogs {
         is_sharded: bool,
         requests: &mut Vec<Request>,
     ) {
-        let bodies: Vec<_> =
-            reads.requests(is_sharded).map(|(to, read)| (to, RequestBody::Read(read))).collect();
+        let bodies = reads.requests(is_sharded).into_iter();
+        let bodies = bodies.map(|(to, read)| (to, RequestBody::Read(read)));
         self.send(index, reads.len(), RunKind::Reads(reads), bodies, requests);
     }
 }

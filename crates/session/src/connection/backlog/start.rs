@@ -11,7 +11,7 @@ use crate::connection::operation::Progress;
 use crate::connection::operation::reads::Reads;
 use crate::connection::operation::waiters::WaiterCheck;
 use crate::connection::plan::RequestPlanner;
-use crate::connection::plan::run::RunPlan;
+use crate::connection::plan::run::{ReadPath, RunPlan};
 use crate::connection::queue::item::CommandState;
 use crate::host::Host;
 
@@ -47,12 +47,20 @@ impl Connection {
         self.use_stamp_of(index);
         let (routing, before) = (host.routing_table(), requests.len());
         let planner = self.planner(&routing, host);
-        let Backlog { commands, read_path, .. } = &mut self.backlogs.all[index];
-        match planner.run(commands.candidates(), std::mem::take(read_path)) {
+        let Backlog { commands, read_path, reply_bytes, .. } = &mut self.backlogs.all[index];
+        let path = std::mem::take(read_path);
+        let is_run_of_one =
+            || commands.first_candidate().is_some_and(|first| planner.is_run_of_one(first, path));
+        let plan = match planner.run(commands.candidates(), path) {
+            RunPlan::Alone if is_run_of_one() => RunPlan::Reads(1),
+            plan => plan,
+        };
+        match plan {
             RunPlan::Alone => self.start_alone(index, &planner, host, requests),
             RunPlan::Reads(length) => {
-                let reads = Reads::new(commands.iter().take(length), &routing);
-                if reads.len() > 1 {
+                let reply_bytes = (path != ReadPath::Direct).then_some(*reply_bytes);
+                let reads = Reads::new(commands.iter().take(length), &routing, reply_bytes);
+                if reads.len() > 1 || reads.len() == 1 && is_run_of_one() {
                     return self.backlogs.send_reads(index, reads, routing.is_sharded(), requests);
                 }
                 self.start_alone(index, &planner, host, requests);

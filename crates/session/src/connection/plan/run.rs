@@ -4,7 +4,7 @@ use std::collections::vec_deque::Iter;
 
 use kontiki_commands::command::functions::{accesses_system_key, libraries_of};
 use kontiki_commands::command::scripts::{self, Eval};
-use kontiki_commands::command::{Parsed, run};
+use kontiki_commands::command::{Parsed, Spread, run};
 use kontiki_types::Slot;
 
 use super::RequestPlanner;
@@ -36,8 +36,9 @@ pub(crate) enum RunPlan {
 pub(crate) enum ReadPath {
     #[default]
     Any,
-    /// A logged run has ended at them, perhaps because they are large.
-    Unlogged,
+    /// Neither the log nor a read round: one of these has ended a run at them, because they are large
+    /// or must wait.
+    Direct,
     /// Their keys change too often to be read without locks.
     Logged,
 }
@@ -81,7 +82,7 @@ impl RequestPlanner<'_> {
         let reads = commands.clone().take_while(|waiting| waiting.is_read()).count();
         let unlogged_min = match path {
             ReadPath::Any => UNLOGGED_READS_MIN.min(length),
-            ReadPath::Unlogged => 1,
+            ReadPath::Direct => 1,
             ReadPath::Logged => usize::MAX,
         };
         let loggable = commands.take_while(|waiting| run::may_be_logged(&waiting.command));
@@ -95,6 +96,20 @@ impl RequestPlanner<'_> {
             RunPlan::Reads(..2) | RunPlan::Logged(..2, _) => RunPlan::Alone,
             plan => plan,
         }
+    }
+
+    /// Returns whether a command that joins no others is a run of one read. That is the case for a
+    /// command such as `MGET` on several slots, until a skip or conflicts leave it to a snapshot read.
+    #[inline]
+    pub(crate) fn is_run_of_one(&self, waiting: &DataCommand, path: ReadPath) -> bool {
+        waiting.may_be_split()
+            && self.routing.is_sharded()
+            && self.has_runs()
+            && path == ReadPath::Any
+            && waiting.may_join_run
+            && waiting.weight <= run::WEIGHT_MAX
+            && waiting.bytes <= RUN_BYTES_MAX
+            && matches!(waiting.command.spread(), Spread::BySlot { .. })
     }
 
     /// Returns whether the connection can receive the replies of a run. If not, its commands are

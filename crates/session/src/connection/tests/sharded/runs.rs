@@ -1,6 +1,8 @@
 //! Connection order: the runs that a pipeline becomes, and their partial answers and failures.
 
+use kontiki_commands::command::read_round::{REPLY_BYTES_MAX, RunAnswer, RunVerdict, ValidatedRun};
 use kontiki_commands::command::run::{AwaitedKeys, StaleVersions, WriteRun};
+use kontiki_types::codec::Field;
 
 use super::*;
 
@@ -29,11 +31,16 @@ impl Client {
     #[track_caller]
     pub(super) fn expect(&mut self, expected: &str) -> Vec<u64> {
         let describe = |command: &Parsed| {
+            let validated = command.data().into_iter().flat_map(ValidatedRun::decode);
+            let validated: Vec<Parsed> = validated.map(Parsed::Read).collect();
             let (kind, keys) = match (command.data(), command.data()) {
                 (Some(StaleVersions { keys }), _) => ("versions", keys.iter().collect()),
                 (_, Some(AwaitedKeys { keys })) => ("awaited", keys.iter().collect()),
                 _ if command.data::<WriteRun>().is_some() => ("run", command.keys()),
                 _ if command.data::<ReadRun>().is_some() => ("reads", command.keys()),
+                _ if !validated.is_empty() => {
+                    ("rounds", validated.iter().flat_map(Parsed::keys).collect())
+                }
                 _ => ("one", command.keys()),
             };
             format!("{kind} {}", keys.iter().map(|key| char::from(key[0])).collect::<String>())
@@ -60,7 +67,11 @@ fn first_request_of_a_pipeline() {
         ("GET a; GET a", "reads aa"),
         ("INCR a; MULTI; INCR a; DISCARD; INCR a", "run aa"),
         ("INCR a; INCR; INCRBY a x; INCR a", "run aa"),
-        ("GET a; MGET b a", "versions aa, versions b"),
+        ("GET a; MGET b a", "rounds aba"),
+        ("MGET a b d", "rounds abd"),
+        ("EXISTS a b d", "rounds adb"),
+        ("MGET a d", "reads ad"),
+        ("SUNION a b", "one b, one a"),
         ("INCR a; INCR a; INCR b", "run aa"),
         ("INCR a; GET b; MULTI; INCR c; EXEC", "run abc"),
         ("GET a; GET a; INCR b", "reads aa"),
@@ -134,7 +145,11 @@ fn timeout_follows_a_slot_that_turns_out_to_be_in_another_group() {
 
 #[test]
 fn reads_end_at_a_changed_key_and_finally_take_locks() {
-    let mut client = client_of(host(), "STRLEN a; STRLEN b; STRLEN a; EXISTS b a; STRLEN b");
+    // Version 6 has no read rounds.
+    let held_version = Some(ClusterVersion::SIXTH);
+    let routing_table = Arc::new(RoutingTable { held_version, ..routing_table([1, 2, 3]) });
+    let host = FakeHost { routing_table, ..host() };
+    let mut client = client_of(host, "STRLEN a; STRLEN b; STRLEN a; EXISTS b a; STRLEN b");
     client.serve("versions aaa, versions bbb", [numbers(&[1; 3]), numbers(&[1; 3])]);
     client.serve("reads aaa, reads bbb", [dated(&[7; 3], &[1; 3]), dated(&[8; 3], &[2; 3])]);
     assert_eq!(client.output(), ":7\r\n:8\r\n");
@@ -142,6 +157,101 @@ fn reads_end_at_a_changed_key_and_finally_take_locks() {
     client.serve("reads aa, reads bb", [dated(&[7; 2], &[1; 2]), dated(&[9; 2], &[3; 2])]);
     assert_eq!(client.output(), ":7\r\n", "a read of several groups must not tear");
     client.expect("run bab");
+}
+
+/// Returns the gateway's answer to a validated run.
+fn answer(replies: &[Reply], verdict: RunVerdict) -> Reply {
+    let mut answer = RunAnswer::new(replies.len(), 0);
+    for (position, reply) in replies.iter().enumerate().rev() {
+        let mut encoded = Vec::new();
+        reply.put(&mut encoded);
+        answer.set(position, &encoded);
+    }
+    answer.finish(RunVerdict { length: replies.len(), ..verdict })
+}
+
+/// Returns an answer with these numbers, of which the last may be of a changed key.
+fn outcome(replies: &[i64], has_conflict: bool) -> Reply {
+    let replies: Vec<_> = replies.iter().copied().map(Reply::Integer).collect();
+    answer(&replies, RunVerdict { has_conflict, share_a_time: true, ..RunVerdict::default() })
+}
+
+#[test]
+fn skipped_read_is_sent_directly() {
+    let mut client = client_of(host(), "STRLEN a; STRLEN b; STRLEN a");
+    client.serve("rounds aba", [outcome(&[7], false)]);
+    assert_eq!(client.output(), ":7\r\n");
+    client.serve("versions b, versions a", [numbers(&[1]), numbers(&[1])]);
+    client.serve("reads b, reads a", [dated(&[8], &[1]), dated(&[9], &[1])]);
+    assert_eq!(client.output(), ":8\r\n:9\r\n");
+    client.pipeline("STRLEN a; STRLEN b");
+    client.expect("rounds ab");
+}
+
+#[test]
+fn skips_between_conflicts_do_not_starve_reads() {
+    let mut client = client_of(host(), "EXISTS a b; EXISTS a b");
+    for _ in 0..2 {
+        client.serve("rounds abab", [outcome(&[], false)]);
+        client.serve("versions aa, versions bb", [numbers(&[1; 2]), numbers(&[1; 2])]);
+        client.serve("reads aa, reads bb", [dated(&[1; 2], &[2; 2]), dated(&[1; 2], &[1; 2])]);
+    }
+    client.expect("run abab");
+}
+
+#[test]
+fn lone_read_falls_back_to_a_snapshot_read() {
+    for outcomes in [vec![outcome(&[1], false)], vec![outcome(&[1, 1], true); 2]] {
+        let mut client = client_of(host(), "EXISTS a b");
+        outcomes.into_iter().for_each(|outcome| client.serve("rounds ab", [outcome]));
+        assert_eq!(client.output(), "");
+        client.expect("one b, one a");
+    }
+}
+
+#[test]
+fn parts_are_merged_only_if_they_share_a_time() {
+    for (share_a_time, expected) in [(true, "*3\r\n:1\r\n:3\r\n:2\r\n"), (false, "")] {
+        let mut client = client_of(host(), "MGET a b d");
+        let replies = [1, 3, 2].map(Reply::Integer);
+        let verdict = RunVerdict { share_a_time, ..RunVerdict::default() };
+        client.serve("rounds abd", [answer(&replies, verdict)]);
+        assert_eq!(client.output(), expected);
+    }
+}
+
+#[test]
+fn values_of_groups_are_merged_in_the_order_of_their_keys() {
+    let mut client = client_of(host(), "CLIENT NO-TOUCH ON; MGET a b d");
+    let verdict = RunVerdict { share_a_time: true, ..RunVerdict::default() };
+    client.serve("rounds adb", [answer(&[numbers(&[1, 2]), numbers(&[3])], verdict)]);
+    assert_eq!(client.output(), "+OK\r\n*3\r\n:1\r\n:3\r\n:2\r\n");
+}
+
+#[test]
+fn large_replies_keep_the_next_run_out_of_rounds() {
+    let mut client = client_of(host(), "GET a; GET b");
+    let replies = vec![Reply::Bulk(vec![0; REPLY_BYTES_MAX].into()); 2];
+    client.serve("rounds ab", [answer(&replies, RunVerdict::default())]);
+    client.pipeline("GET a; GET b");
+    client.expect("versions a, versions b");
+}
+
+#[test]
+fn unavailable_group_fails_only_its_reads() {
+    let mut client = client_of(host(), "STRLEN b; STRLEN a");
+    let verdict = RunVerdict { unavailable: vec![GroupId(1)], ..RunVerdict::default() };
+    client.serve("rounds ba", [answer(&[], verdict)]);
+    client.serve("one a", [Reply::Integer(1)]);
+    assert_eq!(client.output(), format!("-{}\r\n:1\r\n", Failure::Unavailable.line()));
+}
+
+#[test]
+fn parts_of_a_read_keep_its_no_touch_mark() {
+    let mut client = client_of(host(), "CLIENT NO-TOUCH ON; MGET a b");
+    let (.., request) = client.single_request();
+    let run: &ValidatedRun = request.data().expect("a validated run");
+    assert_eq!(Vec::from_iter(run.decode().map(|read| read.is_no_touch())), [true; 2]);
 }
 
 #[test]

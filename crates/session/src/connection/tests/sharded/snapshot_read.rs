@@ -10,6 +10,13 @@ fn integers(numbers: &[i64]) -> Reply {
 }
 
 impl Client {
+    /// Sends a command such as `MGET`, and refuses the run that it is tried as first.
+    fn send_past_run(&mut self, line: &str) {
+        self.send(line);
+        let (ticket, ..) = self.single_request();
+        self.fail(ticket, Failure::Overloaded);
+    }
+
     /// Answers each part of the round with replies, and one version per key.
     fn answer_parts(&mut self, mut respond: impl FnMut(&[Bytes]) -> (Vec<Reply>, i64)) {
         for (ticket, _, parsed) in self.take_requests() {
@@ -40,7 +47,7 @@ impl Client {
 #[test]
 fn reads_then_validates_each_group() {
     let mut client = plain_client();
-    client.send("MGET a b d a");
+    client.send_past_run("MGET a b d a");
     assert_eq!(client.requests.len(), 2, "a and d are in one group");
     client.answer_values(1);
     assert_eq!(client.output(), "", "keys may have changed in between");
@@ -51,7 +58,7 @@ fn reads_then_validates_each_group() {
 #[test]
 fn single_group_is_validated_too() {
     let mut client = plain_client();
-    client.send("EXISTS a d");
+    client.send_past_run("EXISTS a d");
     for output in ["", ":2\r\n"] {
         client.answer_parts(|_| (vec![Reply::Integer(2)], 1));
         assert_eq!(client.output(), output);
@@ -61,7 +68,7 @@ fn single_group_is_validated_too() {
 #[test]
 fn repeated_conflicts_fall_back_to_a_coordinator() {
     let mut client = plain_client();
-    client.send("EXISTS a b");
+    client.send_past_run("EXISTS a b");
 
     for version in 0..4 {
         client.answer_parts(|_| (vec![Reply::Integer(1)], version));
@@ -76,7 +83,7 @@ fn repeated_conflicts_fall_back_to_a_coordinator() {
 fn unserved_slot_splits_by_slot() {
     for failure in [Failure::NotHere, Failure::ReplyTooLarge] {
         let mut client = plain_client();
-        client.send("EXISTS a b d");
+        client.send_past_run("EXISTS a b d");
         let (ticket, ..) = client.take_requests()[0];
         client.fail(ticket, failure);
         let targets: Vec<Target> = client.requests.iter().map(|request| request.to).collect();
@@ -113,7 +120,7 @@ fn read_only_exec_is_a_snapshot_read() {
 #[test]
 fn part_failure_fails_the_read() {
     let mut client = plain_client();
-    client.send("MGET a b");
+    client.send_past_run("MGET a b");
     let requests = client.take_requests();
     client.fail(requests[0].0, Failure::Unavailable);
     assert_eq!(client.output(), format!("-{}\r\n", Failure::Unavailable.line()));
