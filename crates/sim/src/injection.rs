@@ -19,7 +19,7 @@ pub use kontiki_types::injection::InjectedBug;
 use crate::invariants::{Checked, Violation};
 use crate::labs::Lab;
 use crate::mapreduce_cluster;
-use crate::scenarios::{BlockedClients, Upgrade, contention};
+use crate::scenarios::{BlockedClients, SharedReads, Upgrade, contention};
 use crate::swarm::{self, SwarmConfig};
 use crate::{operations, oracle};
 
@@ -80,6 +80,9 @@ impl Scenario {
             ForgottenJobDeleted => Self::named("mr-short-jobs", mapreduce_cluster::short_jobs),
             LateRevocation | VoteOutlivesExpiry => Self::named("oracle", oracle::run_for(bug)),
             _ if bug.affects_batching() => Self::named("contention", contention::run),
+            ReadJoinsSentRound | SecondPhaseEarly | RoundPassesLocks => {
+                Self::named("shared-reads", |seed| SharedReads.run(seed))
+            }
             BarrierLapseUnnoticed | BarrierAdmitsWrites | KeyspaceReadByGroup => {
                 swarm_with!(is_sharded)
             }
