@@ -18,7 +18,6 @@ mod progress;
 mod record;
 mod register;
 mod replicated;
-mod round;
 mod run;
 mod savepoint;
 mod sizes;
@@ -27,6 +26,7 @@ mod tick;
 mod warm;
 mod write;
 mod write_back;
+mod write_round;
 
 use evict::EvictionState;
 pub use offload::{OffloadedRead, ReadResult};

@@ -14,7 +14,7 @@
 //! | `numeric`, `glob`, `framework` | the building blocks of a command |
 //! | `slot_ranges`, `txn` | per-group parts of keyspace commands; two-phase commit steps |
 //! | `generic`, `types`, `scripting` | the commands |
-//! | `round`, `read_round` | many connections' writes, or their reads, as one request |
+//! | `write_round`, `read_round` | many connections' writes, or their reads, as one request |
 //! | `run`, `probe`, `staging` | a pipeline's commands as one request; a write as a read; staged loading of large values |
 //! | `keyspace_read` | the steps of an atomic `KEYS` or `DBSIZE` across groups |
 //! | `settings`, `record` | the cluster-wide settings, and the record that holds them with the users |
@@ -54,7 +54,6 @@ pub(crate) mod numeric;
 pub mod probe;
 pub mod read_round;
 pub mod record;
-pub mod round;
 pub mod run;
 pub mod scripting;
 pub(crate) mod server;
@@ -64,6 +63,7 @@ pub mod staging;
 pub mod table;
 pub mod txn;
 pub(crate) mod types;
+pub mod write_round;
 
 use bytes::Bytes;
 use kontiki_types::{ClientId, Index, LogTime};

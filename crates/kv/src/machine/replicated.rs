@@ -1,10 +1,10 @@
 //! The replicated state that is kept in memory, and the admission checks that depend on it alone.
 
 use kontiki_commands::command::import::{self, IMPORT_TIME, ImportFence, RaiseImportEpoch};
-use kontiki_commands::command::round::WriteRound;
 use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::txn::locks::LockSet;
 use kontiki_commands::command::txn::protocol::{Reads, Txn};
+use kontiki_commands::command::write_round::WriteRound;
 use kontiki_commands::command::{Parsed, Read, Write};
 use kontiki_types::{ClusterVersion, LogId, LogTime, Slot};
 use kontiki_values::{Rules, Store, layout};

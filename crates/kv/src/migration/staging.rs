@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_commands::AccessMut as _;
-use kontiki_commands::command::round::WriteRound;
+use kontiki_commands::command::write_round::WriteRound;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Slot};
 use kontiki_values::encoding::{BadBytes, Cursor};

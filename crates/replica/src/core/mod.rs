@@ -485,7 +485,7 @@ impl Core {
         );
         let pending =
             self.context.replicas.pending_writes() + self.write_rounds.members_in_flight();
-        self.batcher.start_round(pending, self.context.now);
+        self.batcher.start_batch(pending, self.context.now);
         self.send_frames();
         std::mem::swap(&mut self.context.effects, effects);
     }

@@ -1,7 +1,7 @@
 //! The submission of [write rounds](crate::routing::write_rounds), and the answers to their members.
 
 use kontiki_commands::Proposal;
-use kontiki_commands::command::round::{MemberOutcome, RoundResults};
+use kontiki_commands::command::write_round::{MemberOutcome, RoundResults};
 use kontiki_routing::{Failure, RequestBody, Response, Target};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId};

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use kontiki_commands::command::import::is_import;
 use kontiki_commands::command::keyspace_read::AdvanceTime;
-use kontiki_commands::command::round::WriteRound;
 use kontiki_commands::command::run::WriteRun;
 use kontiki_commands::command::txn::locks::{Footprint, LockSet};
 use kontiki_commands::command::txn::protocol::{Control, Step};
+use kontiki_commands::command::write_round::WriteRound;
 use kontiki_commands::command::{Parsed, Write};
 use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_raft::Reason;

@@ -1,11 +1,11 @@
 //! Write batching at the gateway, similar to Nagle's algorithm.
 //!
-//! In a sharded store, a gateway's writes spread over many leaders, so batches fragment, and each
+//! In a sharded store, a gateway's writes spread over many leaders, so appends fragment, and each
 //! fragment costs frames and syncs on every replica. A busy gateway therefore holds new writes while
-//! a *round*, the writes of one flush, is in flight, and submits them together in arrival order.
+//! a *batch*, the writes of one flush, is in flight, and submits them together in arrival order.
 //!
-//! That pays only if CPU time dominates a round. Nothing is held under a light load, on a slow
-//! network or disk, or while a round is overdue.
+//! That pays only if CPU time dominates a batch. Nothing is held under a light load, on a slow
+//! network or disk, or while a batch is overdue.
 
 use std::time::Duration;
 
@@ -17,29 +17,29 @@ use crate::effect::Effect;
 /// The number of pending writes from which a gateway is busy.
 const BUSY_WRITES: usize = 8;
 
-/// The age at which a round is overdue, and so the longest hold.
+/// The age at which a batch is overdue, and so the longest hold.
 const HOLD_MAX: Duration = Duration::from_millis(3);
 
 /// Writes are held only for `FAST_PERIOD` after a write has completed within `FAST_LATENCY`.
 const FAST_LATENCY: Duration = Duration::from_micros(1500);
 const FAST_PERIOD: Duration = Duration::from_secs(1);
 
-/// The age at which an overdue round is abandoned. A stalled group causes one hold per period.
-const ROUND_TIMEOUT: Duration = Duration::from_millis(100);
+/// The age at which an overdue batch is abandoned. A stalled group causes one hold per period.
+const BATCH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The size of a batch that gains nothing from waiting.
 const HELD_BYTES_MAX: usize = 64 << 10;
 
-/// The number of writes whose answers stand for their round.
+/// The number of writes whose answers stand for their batch.
 const SAMPLE_WRITES: usize = 8;
 
-/// The round in flight, and the writes that wait for it.
+/// The batch in flight, and the writes that wait for it.
 pub(crate) struct WriteBatcher<W> {
     held: Vec<W>,
     held_bytes: usize,
-    /// The unanswered sample of the round that is forming or in flight.
+    /// The unanswered sample of the batch that is forming or in flight.
     sample: Vec<Caller>,
-    /// The start of the round in flight.
+    /// The start of the batch in flight.
     started_at: Option<Instant>,
     hold_until: Instant,
     fast_until: Instant,
@@ -77,14 +77,14 @@ impl<W> WriteBatcher<W> {
         std::mem::take(&mut self.held)
     }
 
-    /// Records a submitted write, which joins the next round unless one is in flight.
+    /// Records a submitted write, which joins the next batch unless one is in flight.
     pub(crate) fn record_write(&mut self, caller: Caller) {
         if self.started_at.is_none() && self.sample.len() < SAMPLE_WRITES {
             self.sample.push(caller);
         }
     }
 
-    /// Records the answers among `effects`, and ends the round if it is complete or has timed out.
+    /// Records the answers among `effects`, and ends the batch if it is complete or has timed out.
     pub(crate) fn record_answers(&mut self, effects: &[Effect], now: Instant) {
         if self.sample.is_empty() {
             return;
@@ -103,14 +103,14 @@ impl<W> WriteBatcher<W> {
                 }
             }
         }
-        if self.sample.is_empty() || age.is_some_and(|age| age >= ROUND_TIMEOUT) {
+        if self.sample.is_empty() || age.is_some_and(|age| age >= BATCH_TIMEOUT) {
             self.sample.clear();
             (self.started_at, self.hold_until) = (None, Instant(0));
         }
     }
 
-    /// Starts a round with the recorded writes, unless one is in flight.
-    pub(crate) fn start_round(&mut self, pending_writes: usize, now: Instant) {
+    /// Starts a batch with the recorded writes, unless one is in flight.
+    pub(crate) fn start_batch(&mut self, pending_writes: usize, now: Instant) {
         if self.started_at.is_none() && !self.sample.is_empty() {
             self.started_at = Some(now);
             if pending_writes >= BUSY_WRITES && now < self.fast_until {
@@ -135,7 +135,7 @@ mod tests {
 
     fn start(batcher: &mut WriteBatcher<u8>, pending: usize, now: Instant) {
         (0..2).for_each(|ticket| batcher.record_write(Caller { connection: 1, ticket }));
-        batcher.start_round(pending, now);
+        batcher.start_batch(pending, now);
     }
 
     fn answer(ticket: u64) -> Effect {
@@ -145,7 +145,7 @@ mod tests {
         }
     }
 
-    /// Returns a batcher with a round in flight, whose previous round took `micros`.
+    /// Returns a batcher with a batch in flight, whose previous batch took `micros`.
     fn in_flight(micros: u64, pending: usize) -> WriteBatcher<u8> {
         let mut batcher = WriteBatcher::new();
         start(&mut batcher, pending, Instant(0));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn holds_until_the_round_is_answered() {
+    fn holds_until_the_batch_is_answered() {
         let mut batcher = in_flight(500, 64);
         for ticket in [1, 7, 0] {
             assert!(batcher.is_holding(NOW));
@@ -178,11 +178,11 @@ mod tests {
     }
 
     #[test]
-    fn stalled_round_suspends_holding() {
+    fn stalled_batch_suspends_holding() {
         let mut batcher = in_flight(500, 64);
         batcher.hold(0, 100);
         assert_eq!(batcher.deadline(NOW), NOW + HOLD_MAX);
-        for (age, is_holding) in [(HOLD_MAX, false), (ROUND_TIMEOUT, true)] {
+        for (age, is_holding) in [(HOLD_MAX, false), (BATCH_TIMEOUT, true)] {
             batcher.record_answers(&[], NOW + age);
             start(&mut batcher, 64, NOW + age);
             assert_eq!(batcher.is_holding(NOW + age), is_holding);

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_commands::command::round::{RoundMember, WriteRound};
 use kontiki_commands::command::run::{RunCommands, WEIGHT_MAX};
+use kontiki_commands::command::write_round::{RoundMember, WriteRound};
 use kontiki_commands::command::{Parsed, Write};
 use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_routing::{RequestBody, SessionWrite};

@@ -6,13 +6,13 @@ use kontiki_types::ClusterVersion;
 
 use crate::command::keyspace_read::AdvanceTime;
 use crate::command::record::CopyRecord;
-use crate::command::round::WriteRound;
 use crate::command::scripting::functions::Fcall;
 use crate::command::scripting::scripts::{Eval, ExecScripts};
 use crate::command::scripting::seed::Seed;
 use crate::command::settings::ChangeSettings;
 use crate::command::txn::locks::LockSet;
 use crate::command::txn::protocol::Step;
+use crate::command::write_round::WriteRound;
 use crate::command::{Parsed, Write};
 
 impl Parsed {

@@ -7,12 +7,12 @@ use crate::command::framework::declare::Declared;
 use crate::command::import::is_import;
 use crate::command::keyspace_read::AdvanceTime;
 use crate::command::record::CopyRecord;
-use crate::command::round::WriteRound;
 use crate::command::settings::ChangeSettings;
 use crate::command::staging::{SetStagingLease, StagePart};
 use crate::command::table::tags;
 use crate::command::txn::barrier::RenewBarrier;
 use crate::command::txn::staged_write::StagedWrite;
+use crate::command::write_round::WriteRound;
 use crate::command::{Parsed, Read, Write};
 
 /// The tag of a slot ownership write.

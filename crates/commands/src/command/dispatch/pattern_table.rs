@@ -27,7 +27,6 @@ use crate::command::keyspace_read::AdvanceTime;
 use crate::command::probe::{ValidateReads, WriteProbe};
 use crate::command::read_round::{ReadRound, ValidatedRun};
 use crate::command::record::{AwaitRecord, CopyRecord};
-use crate::command::round::WriteRound;
 use crate::command::run::{AwaitedKeys, ReadRun, StaleReadVersions, StaleVersions, WriteRun};
 use crate::command::scripting::functions::{
     Fcall, FunctionDelete, FunctionDump, FunctionFlush, FunctionKill, FunctionList, FunctionLoad,
@@ -90,6 +89,7 @@ use crate::command::types::strings::{
     Append, CompareAndSet, Get, GetDel, GetEx, GetRange, MGet, MSet, MSetEx, MSetNx, Set, SetNx,
     SetRange, StrLen,
 };
+use crate::command::write_round::WriteRound;
 
 type PatternOf = fn(&dyn Any, Option<Operand<'_>>) -> Pattern;
 

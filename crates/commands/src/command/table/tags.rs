@@ -9,7 +9,9 @@ use super::{CommandId, Entry, Flag};
 use crate::command::framework::declare::{CommandEncoding, Declared, Decoder};
 use crate::command::framework::no_touch;
 use crate::command::txn::{barrier, resolved, staged_write, vote};
-use crate::command::{Read, TABLES, Write, import, keyspace_read, record, round, run, staging};
+use crate::command::{
+    Read, TABLES, Write, import, keyspace_read, record, run, staging, write_round,
+};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
 type WriteDecoder = fn(&mut Reader<'_>) -> Result<Write, DecodeError>;
@@ -70,7 +72,7 @@ pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 25
         table += 1;
     }
     add_all(&mut encodings, &run::ENCODINGS);
-    add_all(&mut encodings, &round::ENCODINGS);
+    add_all(&mut encodings, &write_round::ENCODINGS);
     add_all(&mut encodings, &crate::command::read_round::ENCODINGS);
     add_all(&mut encodings, &crate::command::probe::ENCODINGS);
     add_all(&mut encodings, &import::ENCODINGS);

@@ -11,7 +11,6 @@ use crate::command::keyspace_read::{AdvanceTime, KeyspaceQuery, KeyspaceStep};
 use crate::command::probe::{ValidateReads, WriteProbe};
 use crate::command::read_round::{ReadRound, ReadTraits, ValidatedRun};
 use crate::command::record::{AwaitRecord, CopyRecord};
-use crate::command::round::{RoundMember, WriteRound};
 use crate::command::run::{
     AwaitedKeys, ReadRun, RunCommands, StaleReadVersions, StaleVersions, WriteRun,
 };
@@ -35,6 +34,7 @@ use crate::command::txn::vote::DryRun;
 use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::{Assign, AssignVersion, SwapSlots};
 use crate::command::types::strings::Set;
+use crate::command::write_round::{RoundMember, WriteRound};
 use crate::command::{ScanPosition, parse};
 use crate::{TransferredValue, TxnId};
 

@@ -1,8 +1,10 @@
 //! Write rounds: their members have the results of separate entries, or are skipped.
 
-use kontiki_commands::command::round::{MemberOutcome, RoundMember, RoundResults, WriteRound};
 use kontiki_commands::command::run::RunCommands;
 use kontiki_commands::command::txn::protocol::Reads;
+use kontiki_commands::command::write_round::{
+    MemberOutcome, RoundMember, RoundResults, WriteRound,
+};
 use kontiki_commands::command::{Parsed, parse};
 use kontiki_kv::Verdict;
 use kontiki_types::Slot;

@@ -4,7 +4,9 @@
 use kontiki_commands::STALE_RIGHTS;
 use kontiki_commands::budget::BATCH_EFFORT_MAX;
 use kontiki_commands::command::Parsed;
-use kontiki_commands::command::round::{MemberOutcome, RoundMember, RoundResults, WriteRound};
+use kontiki_commands::command::write_round::{
+    MemberOutcome, RoundMember, RoundResults, WriteRound,
+};
 use kontiki_types::ClientId;
 use kontiki_values::{Reply, Store};
 
