@@ -10,8 +10,8 @@ use kontiki_values::encoding::BadBytes;
 use kontiki_values::reply::Reply;
 
 use crate::Precondition;
-use crate::command::Write;
 use crate::command::txn::writes::Assign;
+use crate::command::{Parsed, Write};
 use crate::write_request::WriteRequest;
 
 /// The initial capacity of a temporary buffer for encoded effects. Most then need no reallocation.
@@ -63,6 +63,17 @@ impl Run {
         let &WriteRequest { client, seq, low, deadline, precondition, slot, ref command } = request;
         let digest = hash64(0, command);
         Self { client, seq, low, deadline, precondition, slot, digest, commands, reply }
+    }
+
+    /// Returns whether the write has changed anything. A transaction of reads has not, but an empty one
+    /// stands for changes in other groups.
+    pub fn has_effects(&self) -> bool {
+        self.commands.iter().any(|write| match write {
+            Write::Exec { commands, .. } if !commands.is_empty() => {
+                commands.iter().any(|command| matches!(command, Parsed::Write(_)))
+            }
+            _ => true,
+        })
     }
 
     /// Returns the run's approximate size in the log without its commands, and checks that replicas

@@ -124,16 +124,16 @@ impl SplitBatch {
     }
 }
 
-/// Returns the commands that the commit replays for a request. Replicas report a request without any
-/// as one without effect.
+/// Returns the commands that the commit replays for a request, in the form that
+/// [`Run::has_effects`] expects.
 fn own_commands(request: &SplitRequest, own: GroupId, has_effect: bool) -> Vec<Write> {
-    let pieces = request.pieces().iter().filter(|(group, _)| *group == own);
-    let commands: Vec<Parsed> = pieces.map(|(_, piece)| piece.clone()).collect();
-    // Reads count as accesses for eviction.
-    match has_effect || commands.iter().any(|command| matches!(command, Parsed::Read(_))) {
-        true => vec![Write::Exec { watched: Vec::new(), commands }],
-        false => Vec::new(),
-    }
+    let is_read = |command: &Parsed| matches!(command, Parsed::Read(_));
+    // Reads are always replayed, because they count for eviction and in the statistics.
+    let pieces = request.pieces().iter().filter(|(group, _)| *group == own).map(|(_, it)| it);
+    let commands: Vec<Parsed> = pieces.filter(|it| has_effect || is_read(it)).cloned().collect();
+    let marker = (has_effect && commands.iter().all(is_read)).then(Vec::new);
+    let transactions = (!commands.is_empty()).then_some(commands).into_iter().chain(marker);
+    transactions.map(|commands| Write::Exec { watched: Vec::new(), commands }).collect()
 }
 
 impl Share {

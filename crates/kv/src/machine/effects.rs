@@ -35,7 +35,7 @@ impl<S: Store> Machine<S> {
                 None if is_valid => {
                     self.outbox
                         .without_effect
-                        .extend(run.commands.is_empty().then_some((client, seq)));
+                        .extend((!run.has_effects()).then_some((client, seq)));
                     Verdict::Done(self.replay_commands(run, effects.now, first, 0)?)
                 }
                 None => {
