@@ -25,6 +25,7 @@ pub(super) struct Job {
     pub(super) routing: Arc<RoutingTable>,
     /// The answers from other nodes, by group and encoded request. `None` if a request has failed.
     pub(super) answers: BTreeMap<(GroupId, Bytes), Option<Fetched>>,
+    pub(super) ships_to_small_values: bool,
 }
 
 /// A node's machines, lent to one execution.
@@ -66,7 +67,9 @@ impl Groups for SimGroups {
 
     /// Simulated values are small, so most batches get a lower limit than the server's.
     fn eager_bytes_max(&self) -> u64 {
-        [0, 0, 24, 16 << 10][hash64(self.job.batch.log_time.0, b"eager") as usize % 4]
+        let limits = [16 << 10, 24, 0, 0];
+        let choices = if self.job.ships_to_small_values { limits.len() } else { 1 };
+        limits[hash64(self.job.batch.log_time.0, b"eager") as usize % choices]
     }
 
     fn may_span(&self) -> bool {

@@ -102,6 +102,8 @@ pub struct StoreConfig {
     pub nodes_of_group: u64,
     /// Whether nodes assume that reads block on the disk.
     pub reads_are_slow: bool,
+    /// Whether most batches treat small values as large ones, so that commands are shipped to them.
+    pub ships_to_small_values: bool,
     /// The highest cluster version that the nodes initially support.
     pub newest: ClusterVersion,
     /// The store's memory limit.
@@ -139,6 +141,7 @@ impl Default for StoreConfig {
             moves: MigratorLimits::default(),
             nodes_of_group: 0,
             reads_are_slow: false,
+            ships_to_small_values: true,
             newest: ClusterVersion::NEWEST,
             limit: Limit::default(),
         }

@@ -50,6 +50,7 @@ pub(super) struct Running {
     pub(super) stage: ApplyStage,
     pub(super) checks_health: bool,
     pub(super) reads_are_slow: bool,
+    pub(super) ships_to_small_values: bool,
     pub(super) job_times: JobTimes,
     pub(super) shutdown: ShutdownPhase,
     /// The number of local clients' messages, and the stored counts if they cover all of those.
@@ -111,6 +112,7 @@ impl Running {
             stage,
             checks_health: true,
             reads_are_slow: false,
+            ships_to_small_values: false,
             job_times: JobTimes::default(),
             shutdown: ShutdownPhase::Running,
             published_messages: 0,
@@ -311,6 +313,7 @@ impl Running {
                 node,
                 routing,
                 answers: BTreeMap::new(),
+                ships_to_small_values: self.ships_to_small_values,
             })));
         }
         for request in log.drain(..) {

@@ -187,6 +187,7 @@ impl StoreCluster {
         let mut running = Running::new(driver, host, log, stage);
         (running.checks_health, running.reads_are_slow) =
             (self.checks_health, config.reads_are_slow);
+        running.ships_to_small_values = config.ships_to_small_values;
         running.job_times = self.job_times;
         running.outputs.extend(outputs);
         Ok(running)

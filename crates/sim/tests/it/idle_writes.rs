@@ -13,7 +13,7 @@ const POLL: &str = "return(redis.call('rpop',KEYS[1]))or(redis.call('rpop',KEYS[
 
 /// Starts a store. With `is_spread`, each group has a node of its own, and node 1 has no data.
 fn store(shards: u32, is_spread: bool) -> StoreCluster {
-    let mut config = StoreConfig { shards, ..StoreConfig::default() };
+    let mut config = StoreConfig { shards, ships_to_small_values: false, ..StoreConfig::default() };
     if is_spread {
         (config.voters, config.nodes_of_group) = (u64::from(shards) + 1, 1);
     }
