@@ -23,7 +23,9 @@ from runner.systems import Kontiki, cpu_seconds
 SIZES = (3, 4, 9)
 REPLICAS = 3
 IDLE_SECONDS = 3
-PAIR = "KEY " + "x" * 128
+FEW_KEYS = 2_000
+VALUE = "x" * 128
+PAIR = f"KEY {VALUE}"
 LIBRARY = (
     "#!lua name=a\nredis.register_function('f', function(k) return redis.call('incr', k[1]) end)"
 )
@@ -38,18 +40,24 @@ TIMEOUTS = {
 
 
 class Workload(NamedTuple):
+    # KEY stands for a random key of this workload, and READ for a random existing one.
     command: str
     depth: int
     # The pipelines that each client sends.
     rounds: int
     # Whether clients use their key's leader, as a cluster library does.
     is_routed: bool = False
+    keys: int = 1_000_000
 
 
 WORKLOADS = {
     "set": Workload(f"SET {PAIR}", 1, 40),
     "pipelined_set": Workload(f"SET {PAIR}", 16, 8),
+    "pipelined_hset": Workload("HSET KEY field value", 16, 8),
+    "hot_incr": Workload("INCR KEY", 4, 32, keys=FEW_KEYS),
     "mset": Workload("MSET" + f" {PAIR}" * 4, 1, 16),
+    "pipelined_get": Workload("GET READ", 16, 16, keys=FEW_KEYS),
+    "mget": Workload("MGET" + " READ" * 10, 1, 16, keys=FEW_KEYS),
     "cluster_pipelined_set": Workload(f"SET {PAIR}", 16, 16, is_routed=True),
     "cluster_fcall": Workload("FCALL f 1 KEY", 1, 40, is_routed=True),
     "cluster_spublish": Workload(f"SPUBLISH {PAIR}", 16, 80, is_routed=True),
@@ -75,8 +83,8 @@ def busiest_micros(store: Kontiki, workload: Workload, clients: int, idle_share:
 
     def load(port: int) -> None:
         key = f"{workload.command.split()[0]}{targets[port]}__rand_int__"
-        words = workload.command.replace("KEY", key).split()
-        redis_benchmark(port, clients, requests, "-P", workload.depth, *words, keys=1_000_000)
+        words = workload.command.replace("KEY", key).replace("READ", "r__rand_int__").split()
+        redis_benchmark(port, clients, requests, "-P", workload.depth, *words, keys=workload.keys)
 
     before = {pid: cpu_seconds(pid) for pid in store.pids()}
     started = time.monotonic()
@@ -93,6 +101,8 @@ def measure(run: Run, size: int) -> dict[str, float]:
     groups = size if size > REPLICAS else 1
     store.wait_until(lambda: len(leaders(store)) == groups, 0.5)
     Client(store.ports[0]).call("FUNCTION", "LOAD", LIBRARY)
+    pairs = ((f"r{number:012}", VALUE) for number in range(FEW_KEYS))
+    Client(store.ports[0]).call("MSET", *itertools.chain.from_iterable(pairs))
     pids = store.pids()
     before = sum(map(cpu_seconds, pids))
     time.sleep(IDLE_SECONDS)

@@ -242,7 +242,11 @@ fn scale_out(results: &Value) -> String {
     for (workload, label) in [
         ("set", "plain clients, `SET`"),
         ("pipelined_set", "plain clients, `SET` in pipelines of 16"),
+        ("pipelined_hset", "plain clients, `HSET` in pipelines of 16"),
+        ("hot_incr", "plain clients, `INCR` of 2,000 hot keys in pipelines of 4"),
         ("mset", "plain clients, `MSET` of 4 keys"),
+        ("pipelined_get", "plain clients, `GET` in pipelines of 16"),
+        ("mget", "plain clients, `MGET` of 10 keys"),
         ("cluster_pipelined_set", "cluster clients, `SET` in pipelines of 16"),
         ("cluster_fcall", "cluster clients, `FCALL`"),
         ("cluster_spublish", "cluster clients, `SPUBLISH` in pipelines of 16"),
