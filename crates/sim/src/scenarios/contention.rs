@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_resp::Reply;
-use kontiki_types::{GroupId, NodeId, Slot};
+use kontiki_types::{GroupId, Instant, NodeId, Slot};
 use kontiki_wal::disk::Crash;
 
 use super::RandomFaults;
@@ -46,15 +46,23 @@ struct Counter {
     replies: BTreeSet<i64>,
 }
 
+/// A call in flight.
+#[derive(Debug)]
+struct SentCall {
+    node: NodeId,
+    at: Instant,
+    /// Its counters, in the order of their replies.
+    keys: Vec<String>,
+}
+
 struct Workload {
     cluster: StoreCluster,
     /// The number of shared counters.
     shared: u64,
     /// Whether some transactions lock whole groups.
     locks_groups: bool,
-    clients: Vec<ClientId>,
-    /// The counters of each client's call in flight, in the order of their replies.
-    in_flight: BTreeMap<ClientId, Vec<String>>,
+    clients: Vec<(ClientId, NodeId)>,
+    in_flight: BTreeMap<ClientId, SentCall>,
     counters: BTreeMap<String, Counter>,
 }
 
@@ -73,37 +81,37 @@ pub fn run(seed: u64) -> Checked {
     cluster.run(Duration::from_secs(3))?;
     let nodes = cluster.node_ids();
     let node = |number: u64| nodes[(number / BYSTANDERS) as usize % nodes.len()];
-    let clients = (0..CLIENTS).map(|number| cluster.client(node(number))).collect();
+    let clients = (0..CLIENTS).map(node).map(|node| (cluster.client(node), node)).collect();
     let shared = [12, 100, 1000][cluster.random().below(3) as usize];
     let (in_flight, counters) = Default::default();
     let mut workload =
         Workload { cluster, shared, locks_groups: true, clients, in_flight, counters };
 
-    workload.run(LOAD_TIME, &|_, _| true)?;
+    workload.run(LOAD_TIME, &|_| true)?;
     if is_spread {
         workload.lose_a_coordinator()?;
     }
     for _ in 0..6 {
         FAULTS.inject(&mut workload.cluster)?;
-        workload.run(LOAD_TIME / 6, &|_, _| false)?;
+        workload.run(LOAD_TIME / 6, &|_| false)?;
     }
     FAULTS.stop(&mut workload.cluster)?;
     workload.cluster.run(RECOVERY_TIME)?;
-    workload.collect(&|_, _| false)?;
+    workload.collect(&|_| false)?;
     workload.check_totals()
 }
 
-/// Returns whether a call on these counters must succeed promptly.
-type IsUnaffected<'a> = &'a dyn Fn(&CompletedCall, &[String]) -> bool;
+/// Returns whether a call must succeed promptly.
+type IsUnaffected<'a> = &'a dyn Fn(&SentCall) -> bool;
 
 impl Workload {
     fn run(&mut self, time: Duration, is_unaffected: IsUnaffected<'_>) -> Checked {
         let end = self.cluster.now() + time;
         while self.cluster.now() < end {
-            for (number, client) in (0..).zip(self.clients.clone()) {
+            for (number, (client, node)) in (0..).zip(self.clients.clone()) {
                 if !self.in_flight.contains_key(&client) {
                     let (call, keys) = self.next_call(number);
-                    self.send(client, &call, keys);
+                    self.send(client, &call, SentCall { node, at: self.cluster.now(), keys });
                 }
             }
             self.cluster.run(TICK)?;
@@ -116,7 +124,7 @@ impl Workload {
     fn lose_a_coordinator(&mut self) -> Checked {
         // The lease of a group-wide lock does delay bystanders, so none may be held at the crash.
         self.locks_groups = false;
-        self.run(LATENCY_MAX, &|_, _| true)?;
+        self.run(LATENCY_MAX, &|_| true)?;
         let group = GroupId(self.cluster.random().between(1, GROUPS.into()) as u32);
         let (Some(node), Some(slots)) =
             (self.cluster.leader_of(group), self.cluster.configuration())
@@ -124,9 +132,10 @@ impl Workload {
             return Err(Violation::new("A group has a leader", format!("{group} has none")));
         };
         self.cluster.crash(node, Crash::KeepAll);
-        let is_unaffected = |call: &CompletedCall, keys: &[String]| {
+        let is_unaffected = |call: &SentCall| {
             let is_served = |key: &String| slots.owner(Slot::of(key.as_bytes())) != Some(group);
-            call.node != node && matches!(keys, [key] if key.starts_with("own:") && is_served(key))
+            call.node != node
+                && matches!(&call.keys[..], [key] if key.starts_with("own:") && is_served(key))
         };
         self.run(LOAD_TIME, &is_unaffected)?;
         FAULTS.stop(&mut self.cluster)?;
@@ -159,29 +168,32 @@ impl Workload {
         (call, keys)
     }
 
-    fn send(&mut self, client: ClientId, call: &Call, keys: Vec<String>) {
+    fn send(&mut self, client: ClientId, call: &Call, sent: SentCall) {
         if self.cluster.call(client, call) {
-            keys.iter().for_each(|key| self.counters.entry(key.clone()).or_default().sent += 1);
-            self.in_flight.insert(client, keys);
+            for key in &sent.keys {
+                self.counters.entry(key.clone()).or_default().sent += 1;
+            }
+            self.in_flight.insert(client, sent);
         }
     }
 
     fn collect(&mut self, is_unaffected: IsUnaffected<'_>) -> Checked {
+        const PROPERTY: &str = "A call that no fault affects succeeds promptly";
+        // A deadlocked call would never complete, so those in flight are checked.
+        let is_late = |sent: &&SentCall| self.cluster.now().since(sent.at) > LATENCY_MAX;
+        if let Some(sent) = self.in_flight.values().filter(is_late).find(|it| is_unaffected(it)) {
+            return Err(Violation::new(PROPERTY, format!("{sent:?} has no reply")));
+        }
         for call in self.cluster.take_completed() {
-            let keys = self.in_flight.remove(&call.client).unwrap_or_default();
-            let latency = call.at.since(call.asked);
-            if is_unaffected(&call, &keys) && (latency > LATENCY_MAX || call.error().is_some()) {
-                let details = format!("{keys:?} after {latency:?}: {:?}", call.replies);
-                return Err(Violation::new(
-                    "A call that no fault affects succeeds promptly",
-                    details,
-                ));
+            let Some(sent) = self.in_flight.remove(&call.client) else { continue };
+            if is_unaffected(&sent) && call.error().is_some() {
+                return Err(Violation::new(PROPERTY, format!("{sent:?}: {:?}", call.replies)));
             }
             let replies = match call.reply() {
                 Some(Reply::Array(replies)) => replies,
                 _ => &call.replies,
             };
-            for (key, reply) in keys.iter().zip(replies) {
+            for (key, reply) in sent.keys.iter().zip(replies) {
                 if let Reply::Integer(value) = reply
                     && !self.counters.entry(key.clone()).or_default().replies.insert(*value)
                 {
