@@ -112,15 +112,24 @@ impl<S: Store> Machine<S> {
                 }
                 _ => break,
             }
-            let push = |version: u64| versions.push(Reply::Integer(version.cast_signed()));
-            match self.execute_admitted(read, clock, run.with_versions.then_some(push))? {
-                Some(executed) => {
-                    valid_until = valid_until.min(executed.valid_until);
-                    prefix.push(executed.reply, executed.effort);
-                }
-                None if prefix.is_empty() => return Ok(QueryAnswer::Due),
-                None => break,
+            // This loop serves pipelined reads, so it does not move replies through `execute_admitted`.
+            let usage = Usage::new(self.read_budget, Scope::Query);
+            let view = QueryView { meter: usage.meter(), ..self.view(clock) };
+            let lookups = self.query_lookups.counts();
+            let reply = read.execute(&view);
+            if run.with_versions {
+                valid_until = valid_until.min(view.valid_until.get());
+                read.each_version(&view, |it| versions.push(Reply::Integer(it.cast_signed())));
             }
+            view.error.take().map_or(Ok(()), Err)?;
+            if view.needs_tick.get() {
+                self.query_lookups.undo(lookups);
+                if prefix.is_empty() {
+                    return Ok(QueryAnswer::Due);
+                }
+                break;
+            }
+            prefix.push(reply, usage.effort());
         }
         let mut answer = vec![prefix.into_reply(), Reply::Array(versions)];
         if run.with_versions {
@@ -189,7 +198,7 @@ impl<S: Store> Machine<S> {
             && !ReadRound::is_placeholder(read)
             && !self.is_long_read(read, clock)
             && let Some(ExecutedRead { reply, effort, valid_until }) =
-                self.execute_admitted(read, clock, Some(|version| versions.push(version)))?
+                self.execute_admitted(read, clock, |version| versions.push(version))?
         {
             if !answer.push(&reply, effort, valid_until, versions) {
                 self.query_lookups.undo(lookups);
@@ -200,22 +209,20 @@ impl<S: Store> Machine<S> {
         Ok(())
     }
 
-    /// Executes a read of a run or a round, and passes its keys' versions to `on_version`. Returns
+    /// Executes a read of a round, and passes its keys' versions to `on_version`. Returns
     /// `None` if the read must wait for a tick.
     #[inline(always)]
     fn execute_admitted(
         &self,
         read: &Read,
         clock: LogTime,
-        on_version: Option<impl FnMut(u64)>,
+        on_version: impl FnMut(u64),
     ) -> Result<Option<ExecutedRead>, MachineError> {
         let usage = Usage::new(self.read_budget, Scope::Query);
         let view = QueryView { meter: usage.meter(), ..self.view(clock) };
         let lookups = self.query_lookups.counts();
         let (reply, valid_until) = (read.execute(&view), view.valid_until.get());
-        if let Some(on_version) = on_version {
-            read.each_version(&view, on_version);
-        }
+        read.each_version(&view, on_version);
         view.error.take().map_or(Ok(()), Err)?;
         if view.needs_tick.get() {
             self.query_lookups.undo(lookups);
