@@ -130,11 +130,11 @@ impl WriteCommand for WriteRound {
 /// The fate of a round's member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberOutcome {
-    /// It was not executed, and never will be in this round.
+    /// The write was not executed, and never will be in this round.
     Skipped,
-    /// It was executed, and has changed nothing.
+    /// The write was executed, and has changed nothing.
     WithoutEffect,
-    /// It was executed.
+    /// The write was executed.
     Applied,
 }
 

@@ -69,7 +69,7 @@ pub(super) struct Shipping {
 /// The remote keys of the running command.
 #[derive(Default)]
 pub(super) struct CommandKeys {
-    /// Those for which a placeholder will do.
+    /// The keys for which a placeholder suffices.
     unread: BTreeSet<Bytes>,
     /// The others, until the command needs the first withheld value.
     read: RefCell<Vec<Bytes>>,

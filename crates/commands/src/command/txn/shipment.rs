@@ -42,7 +42,7 @@ impl Withholding {
     }
 }
 
-/// What a coordinator knows about a withheld value.
+/// The metadata of a withheld value.
 #[derive(Clone, Copy, Debug)]
 pub struct Summary {
     pub(crate) kind: Kind,

@@ -22,7 +22,7 @@ const LARGE_BATCH: usize = 32;
 /// The way that a batch takes its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Locking {
-    /// It takes none before its prepares.
+    /// No locks before the prepares.
     None,
     Try,
     Ordered,
