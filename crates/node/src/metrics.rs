@@ -336,7 +336,7 @@ impl Metrics {
             ),
             throttled_writes: metric!(
                 "throttled_writes",
-                "Times that a write was throttled because writers were outpacing a migration or compaction",
+                "Writes that were throttled because writers were outpacing a migration or compaction",
                 PerGroupTotal::default()
             ),
             migrations: MigrationMetrics::new(&mut registry),

@@ -145,7 +145,7 @@ impl Group {
         node: &mut GroupContext<'_>,
     ) {
         match admission {
-            Admission::Propose(..) => self.propose_queued(queued, node),
+            Admission::Propose(entry, time) => self.propose_queued(queued, &entry, time, node),
             Admission::Later => self.refuse(queued, Refusal::Overloaded, node),
             Admission::Queued | Admission::StillQueued => {}
         }
@@ -285,7 +285,7 @@ impl Group {
                 && decode(&write.proposal)
                     .is_some_and(|(_, decoded)| self.hold_for_handoffs(&write, &decoded, node));
             if !is_held {
-                self.propose_queued(&write, node);
+                self.propose_queued(&write, &write.proposal, None, node);
             }
         }
         let time = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
@@ -299,8 +299,14 @@ impl Group {
         }
     }
 
-    fn propose_queued(&mut self, write: &QueuedWrite, node: &mut GroupContext<'_>) {
-        match self.propose(&write.proposal, node) {
+    fn propose_queued(
+        &mut self,
+        write: &QueuedWrite,
+        proposal: &Bytes,
+        timestamp: Option<LogTime>,
+        node: &mut GroupContext<'_>,
+    ) {
+        match self.propose_at(proposal, timestamp, node) {
             Ok(id) => {
                 write.from.into_iter().for_each(|to| self.raft.commit_is_awaited(to, id.index))
             }

@@ -6,6 +6,7 @@ use super::coordinator::Coordinator;
 use super::expiry::Ticks;
 use super::handoff::Handoffs;
 use super::staging::Staging;
+use super::throttle::ThrottledWrites;
 use super::write_table::Id;
 use crate::txn::locks::LockTable;
 
@@ -16,6 +17,7 @@ pub(super) struct Leader {
     pub(super) locks: LockTable,
     pub(super) coordinator: Coordinator,
     pub(super) staging: Staging,
+    pub(super) throttled: ThrottledWrites,
     pub(super) handoffs: Handoffs,
     pub(super) ticks: Ticks,
     /// Index of the last proposed version upgrade. No other is proposed until it is applied.
@@ -31,6 +33,7 @@ impl Leader {
             || !self.coordinator.is_idle()
             || !self.handoffs.is_idle()
             || !self.staging.is_empty()
+            || !self.throttled.is_empty()
     }
 
     /// Returns whether a write has been accepted, and has yet to be proposed.
@@ -39,5 +42,6 @@ impl Leader {
             || self.locks.is_queued(id)
             || self.handoffs.holds(id)
             || self.staging.is_pending(id)
+            || self.throttled.contains(id)
     }
 }

@@ -136,7 +136,7 @@ pub struct GroupStatus {
     pub pending_writes: usize,
     /// Number of local callers' reads that are waiting.
     pub waiting_reads: usize,
-    /// Number of times that a write was throttled for a migration or a compaction.
+    /// Number of writes that were throttled for a migration or a compaction.
     pub held_writes: u64,
 }
 
@@ -567,6 +567,7 @@ impl Group {
         }
         if self.retry_at <= node.now {
             self.retry_at = Instant::MAX;
+            self.release_throttled(node);
             self.retry_writes(node);
             self.expire_reads(node);
             self.drive_change(node);

@@ -1,9 +1,10 @@
 //! Throttling of writes that outpace a migration's copy, or compaction.
 //!
-//! The leader admits a number of bytes per second to the slots or the group. Excess writes are
-//! retried shortly afterwards, as if there were no leader, so clients see only latency. Throttling
-//! expires unless it is renewed.
+//! The leader admits a number of bytes per second to the slots or the group. Excess writes wait at
+//! the leader in arrival order, and their gateways extend the timeout, so clients see only latency.
+//! Throttling expires unless it is renewed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +13,12 @@ use kontiki_commands::command::txn::protocol::Step;
 use kontiki_commands::{Body, Proposal};
 use kontiki_shard::SlotSet;
 use kontiki_types::{Instant, Slot};
+
+use super::admission::Admission;
+use super::write_table::Id;
+use super::{Group, GroupContext, QUEUED_MAX};
+use crate::peer::Refusal;
+use crate::txn::locks::QueuedWrite;
 
 /// Write rate over all slots of a migration. It is a sixth of the copy rate, so that catch-up
 /// converges in a few rounds.
@@ -26,6 +33,25 @@ const KEYS_CHARGE_MAX: u64 = BYTES_PER_SECOND / 4;
 /// How long throttling lasts after its last renewal.
 const THROTTLE_DURATION: Duration = Duration::from_secs(1);
 
+/// The account of one rate.
+#[derive(Debug, Default)]
+struct Bucket {
+    /// The time at which the admitted bytes are paid off.
+    paid_at: Instant,
+    /// Whether a write has been turned away, which later ones must not overtake.
+    is_closed: bool,
+}
+
+impl Bucket {
+    fn admits(&mut self, cost: Duration, now: Instant) -> bool {
+        self.is_closed |= self.paid_at > now + BURST;
+        if !self.is_closed {
+            self.paid_at = self.paid_at.max(now) + cost;
+        }
+        !self.is_closed
+    }
+}
+
 /// The rate limiter of one migration.
 #[derive(Debug)]
 struct ThrottledSlots {
@@ -33,17 +59,16 @@ struct ThrottledSlots {
     /// The least charge per key, since a small write may dirty a whole page.
     key_bytes_min: u64,
     until: Instant,
-    /// The time at which the admitted bytes are paid off.
-    paid_at: Instant,
+    bucket: Bucket,
 }
 
 /// The rate limiter of all clients' writes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct GroupLimiter {
     bytes_per_second: u64,
     until: Instant,
-    paid_at: Instant,
-    small_paid_at: Instant,
+    small: Bucket,
+    large: Bucket,
 }
 
 impl GroupLimiter {
@@ -52,16 +77,12 @@ impl GroupLimiter {
 
     fn admits(&mut self, proposal: &[u8], now: Instant) -> bool {
         let bytes = proposal.len();
-        // The longest delay must stay far below the request timeout.
+        // One write must not hold up those behind it for long.
         let cost = Duration::from_micros(bytes as u64 * 1_000_000 / self.bytes_per_second)
             .min(THROTTLE_DURATION);
         let is_small = bytes <= Self::SMALL_BYTES || Proposal::is_round(proposal);
-        let paid_at = if is_small { &mut self.small_paid_at } else { &mut self.paid_at };
-        let is_admitted = *paid_at <= now + BURST;
-        if is_admitted {
-            *paid_at = now.max(*paid_at) + cost;
-        }
-        is_admitted
+        let bucket = if is_small { &mut self.small } else { &mut self.large };
+        bucket.admits(cost, now)
     }
 }
 
@@ -69,8 +90,8 @@ impl GroupLimiter {
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     limiters: Vec<ThrottledSlots>,
-    group: Option<GroupLimiter>,
-    /// Number of times that a write was deferred.
+    group: GroupLimiter,
+    /// Number of writes that had to wait.
     deferred_count: u64,
 }
 
@@ -81,21 +102,16 @@ impl Throttle {
         match self.limiters.iter_mut().find(|limiter| limiter.slots == slots) {
             Some(limiter) => (limiter.until, limiter.key_bytes_min) = (until, key_bytes_min),
             None => {
-                self.limiters.push(ThrottledSlots { slots, key_bytes_min, until, paid_at: now })
+                let bucket = Bucket::default();
+                self.limiters.push(ThrottledSlots { slots, key_bytes_min, until, bucket });
             }
         }
     }
 
     /// Starts or renews throttling of the whole group.
     pub(super) fn limit_rate(&mut self, bytes_per_second: u64, now: Instant) {
-        let (paid_at, small_paid_at) =
-            self.group.as_ref().map_or((now, now), |it| (it.paid_at, it.small_paid_at));
-        self.group = Some(GroupLimiter {
-            bytes_per_second: bytes_per_second.max(1),
-            until: now + 2 * THROTTLE_DURATION,
-            paid_at,
-            small_paid_at,
-        });
+        self.group.bytes_per_second = bytes_per_second.max(1);
+        self.group.until = now + 2 * THROTTLE_DURATION;
     }
 
     pub(super) fn deferred_count(&self) -> u64 {
@@ -107,13 +123,24 @@ impl Throttle {
         self.limiters.iter().any(|limiter| limiter.slots.contains(Slot::of(key)))
     }
 
-    /// Returns whether a write may be proposed now. Costs nothing while nothing is throttled.
-    pub(super) fn admits(&mut self, proposal: &Bytes, now: Instant) -> bool {
-        if let Some(group) = self.group.as_mut().filter(|it| it.until > now)
+    fn is_idle(&self, now: Instant) -> bool {
+        self.group.until <= now && self.limiters.is_empty()
+    }
+
+    /// Lets writes pass again. Those that have waited must be offered first.
+    fn reopen(&mut self) {
+        let migrations = self.limiters.iter_mut().map(|limiter| &mut limiter.bucket);
+        for bucket in migrations.chain([&mut self.group.small, &mut self.group.large]) {
+            bucket.is_closed = false;
+        }
+    }
+
+    /// Returns whether a write may be proposed now, and charges it if so.
+    fn admits(&mut self, proposal: &Bytes, now: Instant) -> bool {
+        if self.group.until > now
             && (Proposal::is_client_write(proposal) || Proposal::is_round(proposal))
-            && !group.admits(proposal, now)
+            && !self.group.admits(proposal, now)
         {
-            self.deferred_count += 1;
             return false;
         }
         if self.limiters.is_empty() {
@@ -150,15 +177,82 @@ impl Throttle {
             (keys > 0).then_some((limiter, keys))
         });
         let Some((limiter, keys)) = matching else { return true };
-        if limiter.paid_at > now + BURST {
-            self.deferred_count += 1;
-            return false;
-        }
         let bytes = (request.command.len() * keys / slots.len()) as u64;
         let bytes = bytes.max(KEYS_CHARGE_MAX.min(keys as u64 * limiter.key_bytes_min));
         let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / BYTES_PER_SECOND);
-        limiter.paid_at = limiter.paid_at.max(now) + cost;
-        true
+        limiter.bucket.admits(cost, now)
+    }
+}
+
+/// The writes that wait for the throttle.
+#[derive(Debug, Default)]
+pub(super) struct ThrottledWrites {
+    /// The writes, with their times of arrival and in that order.
+    queue: Vec<(QueuedWrite, Instant)>,
+    ids: BTreeSet<Id>,
+    /// The time at which the gateways are next told that their writes are waiting.
+    notify_at: Instant,
+}
+
+impl ThrottledWrites {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn contains(&self, id: Id) -> bool {
+        self.ids.contains(&id)
+    }
+}
+
+impl Group {
+    /// Admits a write that has just arrived, unless it must wait for the throttle.
+    #[inline]
+    pub(super) fn admit_arrival(
+        &mut self,
+        write: QueuedWrite,
+        node: &mut GroupContext<'_>,
+    ) -> Admission {
+        // A write that is sent again has been charged, or has its place in the queue.
+        if self.throttle.is_idle(node.now)
+            || !self.is_leader()
+            || self.leading.is_queued(write.id)
+            || self.throttle.admits(&write.proposal, node.now)
+        {
+            return self.admit(write, node);
+        }
+        let throttled = &mut self.leading.throttled;
+        if throttled.queue.len() >= node.config.waiting_max {
+            return Admission::Later;
+        }
+        self.throttle.deferred_count += 1;
+        throttled.ids.insert(write.id);
+        throttled.queue.push((write, node.now));
+        Admission::Queued
+    }
+
+    /// Admits the throttled writes whose turn has come, and keeps the others from timing out.
+    pub(super) fn release_throttled(&mut self, node: &mut GroupContext<'_>) {
+        self.throttle.reopen();
+        let throttled = &mut self.leading.throttled;
+        let must_notify = throttled.notify_at <= node.now;
+        if must_notify {
+            throttled.notify_at = node.now + node.config.retry_after / 2;
+        }
+        for (write, since) in std::mem::take(&mut throttled.queue) {
+            if since + QUEUED_MAX <= node.now {
+                self.leading.throttled.ids.remove(&write.id);
+                self.refuse(&write, Refusal::Overloaded, node);
+            } else if self.throttle.admits(&write.proposal, node.now) {
+                self.leading.throttled.ids.remove(&write.id);
+                let admission = self.admit(write.clone(), node);
+                self.finish_admission(&write, admission, node);
+            } else {
+                if must_notify {
+                    self.refuse(&write, Refusal::Queued, node);
+                }
+                self.leading.throttled.queue.push((write, since));
+            }
+        }
     }
 }
 
@@ -196,6 +290,7 @@ mod tests {
             (Throttle::default(), Slot::default(), |millis: u64| Instant(millis * 1000));
         let admitted = (0..1000).filter(|millis| {
             throttle.limit_rate(1 << 20, at(*millis));
+            throttle.reopen();
             assert!(throttle.admits(&append(slot, 100), at(*millis)));
             throttle.admits(&append(slot, 64 << 10), at(*millis))
         });
@@ -207,7 +302,10 @@ mod tests {
     fn small_writes_are_charged_the_minimum_per_key() {
         let (mut throttle, slot) = (Throttle::default(), Slot::default());
         throttle.begin(SlotSet::range(slot, slot), 8 << 10, Instant(0));
-        let admitted = (0..9000).filter(|at| throttle.admits(&append(slot, 1), Instant(at * 100)));
+        let admitted = (0..9000).filter(|at| {
+            throttle.reopen();
+            throttle.admits(&append(slot, 1), Instant(at * 100))
+        });
         assert!((900..1000).contains(&admitted.count()));
     }
 
@@ -220,6 +318,7 @@ mod tests {
         throttle.begin(SlotSet::range(slot(5), slot(9)), 0, at(0));
         let mut admitted = 0;
         for millis in 0..900 {
+            throttle.reopen();
             while throttle.admits(&append(slot(7), 64 << 10), at(millis)) {
                 admitted += 64 << 10;
             }
@@ -227,7 +326,6 @@ mod tests {
         }
         let expected = BYTES_PER_SECOND * 920 / 1000;
         assert!((expected..expected + (128 << 10)).contains(&admitted), "{admitted} of {expected}");
-        assert!(throttle.deferred_count() >= 900);
         // Commands that end a migration are never throttled.
         let call = Write::Ownership { call: Bytes::from_static(b"a") };
         assert!(throttle.admits(&proposal(slot(5), &call), at(899)));

@@ -162,9 +162,8 @@ impl PendingWrite {
 /// The result of dispatching a write to the leader.
 enum Dispatch {
     Sent,
-    /// Retry later: there is no leader, leadership is being transferred, the slot is throttled, a
-    /// full store is being flushed, or the group is about to reach the cluster version that the
-    /// write needs.
+    /// Retry later: there is no leader, leadership is being transferred, a full store is being
+    /// flushed, or the group is about to reach the cluster version that the write needs.
     Later,
     /// Rejected permanently. Returned only if no earlier attempt may have been appended.
     Refused(Failure),
@@ -227,10 +226,7 @@ impl Group {
         }
         // This node is the leader. From here on, a rejection is final only if no earlier attempt
         // may be in a log.
-        if !self.throttle.admits(&pending.proposal, node.now)
-            || !self.has_version_for(&pending.proposal)
-            || self.awaits_flush()
-        {
+        if !self.has_version_for(&pending.proposal) || self.awaits_flush() {
             return Dispatch::Later;
         }
         if self.is_out_of_memory(&pending.proposal, node) {
@@ -247,7 +243,7 @@ impl Group {
             return Dispatch::Later;
         }
         let write = QueuedWrite { id, from: None, proposal: pending.proposal.clone() };
-        let (proposal, timestamp) = match self.admit(write, node) {
+        let (proposal, timestamp) = match self.admit_arrival(write, node) {
             Admission::Propose(proposal, timestamp) => (proposal, timestamp),
             Admission::Later => {
                 pending.backoff_until = Some(node.now);
@@ -438,7 +434,7 @@ impl Group {
         if !is_valid_write(proposal) {
             return node.frames.to(from).refused(self.id, id.0, id.1, Refusal::NotLeader);
         }
-        if !self.throttle.admits(proposal, node.now) || !self.has_version_for(proposal) {
+        if !self.has_version_for(proposal) {
             // The sender will retry, as it does after a leader change.
             return node.frames.to(from).refused(self.id, id.0, id.1, Refusal::NotLeader);
         }
@@ -450,7 +446,7 @@ impl Group {
             let frames = node.frames.to(from);
             return frames.refused(self.id, id.0, id.1, Refusal::OutOfMemory);
         }
-        let (proposal, timestamp) = match self.admit(write.clone(), node) {
+        let (proposal, timestamp) = match self.admit_arrival(write.clone(), node) {
             Admission::Propose(proposal, timestamp) => (proposal, timestamp),
             Admission::Later => return self.refuse(&write, Refusal::Overloaded, node),
             Admission::StillQueued => {
@@ -476,10 +472,12 @@ impl Group {
         node: &mut GroupContext<'_>,
     ) {
         let Some(pending) = self.writes.pending.get_mut(&id) else { return };
-        if !matches!(pending.last_dispatch, Some((_, to, _)) if to == from) {
+        let Some((_, _, sent_at)) = pending.last_dispatch.as_mut().filter(|it| it.1 == from) else {
             return;
-        }
+        };
         if reason == Refusal::Queued {
+            // The leader has the write, so there is no need to send it again.
+            *sent_at = node.now;
             return pending.extend_deadline(node.config.request_timeout, node);
         }
         pending.last_dispatch = None;

@@ -63,7 +63,7 @@ pub enum Refusal {
     StorageFull,
     /// The store exceeds `maxmemory`.
     OutOfMemory,
-    /// The write is waiting for locks or for a batch, and the leader will propose it.
+    /// The write is waiting for locks, a batch or a throttle, and the leader will propose it.
     Queued,
 }
 

@@ -15,6 +15,7 @@ mod read_rounds;
 mod rejected_writes;
 mod routing;
 mod speculation;
+mod throttle;
 mod transactions;
 mod versions;
 mod world;
