@@ -29,7 +29,7 @@ pub(super) fn decode<'a>(name: &[u8], stream: Stream<'a>, window: u32) -> io::Re
     let decoded: Stream<'a> = match format {
         FileFormat::Plain | FileFormat::Utf16 => return Ok(Content::Text(stream)),
         FileFormat::Zlib => Box::new(ZlibStreams(ZlibDecoder::new(BufReader::new(stream)))),
-        FileFormat::Gzip => Box::new(GzipMembers::new(BufReader::new(stream))),
+        FileFormat::Gzip => Box::new(GzipMembers::new(BufReader::with_capacity(64 << 10, stream))),
         FileFormat::Zstd => {
             let mut decoder = zstd::stream::read::Decoder::new(stream)?;
             decoder.window_log_max(window)?;
