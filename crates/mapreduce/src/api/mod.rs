@@ -15,6 +15,7 @@ mod accumulator;
 pub(crate) mod counters;
 mod job;
 mod output;
+mod pairs;
 mod ranking;
 mod record;
 mod values;
@@ -22,6 +23,7 @@ mod values;
 pub use accumulator::Accumulator;
 pub use job::{HashPartition, Job, NoCombiner, Partition};
 pub use output::Output;
+pub use pairs::Pairs;
 pub(crate) use ranking::Ranking;
 pub use record::{Batch, Record, Records, Source};
 pub(crate) use record::{NOT_UTF8, find_non_text};
@@ -50,6 +52,14 @@ pub trait Emit {
     /// count them all.
     fn emit_combined(&mut self, key: &[u8], value: &[u8], _pairs: u64) {
         self.emit(key, value);
+    }
+
+    /// Emits each of `pairs`, in order.
+    #[doc(hidden)]
+    fn emit_all(&mut self, pairs: &Pairs) {
+        for (window, length, value) in pairs.chunks().flatten() {
+            self.emit_within(window, length, value);
+        }
     }
 
     /// Adds `amount` to a job counter.

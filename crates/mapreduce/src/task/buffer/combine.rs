@@ -3,26 +3,29 @@
 //! An open-addressing hash table holds one accumulated value per key. Keys and values live in a
 //! single arena, so there is no allocation per key or per pair.
 
-use super::order::{self, PREFETCH_ENTRIES, SortEntry};
+use super::order::{self, SortEntry};
 use super::prefix::window_prefix;
 use super::spill::{Spiller, hash_pair};
-use crate::api::{Accumulator, Combiner, Emit, Partition};
+use crate::api::{Accumulator, Combiner, Emit, Pairs, Partition};
 
 /// A hash table slot. Keys of up to eight bytes are identified by prefix and length alone.
 #[derive(Clone, Copy, Default)]
 struct CombineSlot {
     prefix: u64,
-    /// The key's hash while buffering, and its bucket while spilling.
     hash: u32,
+    bucket: u32,
     key_length: u32,
     /// The entry's arena offset plus one, or 0 for an empty slot.
     offset: u32,
 }
 
 impl SortEntry for CombineSlot {
+    // Its keys differ, and mostly do so within the next eight bytes.
+    const SMALL_TIE_MAX: usize = 1;
+
     #[inline]
     fn bucket(&self) -> u32 {
-        self.hash
+        self.bucket
     }
 
     #[inline]
@@ -49,6 +52,12 @@ impl SortEntry for CombineSlot {
 const SLOT_BYTES: usize = size_of::<CombineSlot>();
 const SLOTS_MIN: usize = 1024;
 const ARENA_BYTES_MAX: usize = 1 << 31;
+
+/// The table size from which a lookup is likely to miss the cache.
+const PREFETCH_SLOTS: usize = 1 << 13;
+
+/// The number of pairs by which the loading of entries runs ahead of their use.
+const PREFETCH_DISTANCE: usize = 8;
 
 /// The size of an arena entry's header: the value's capacity and length, four bytes each. The
 /// header is followed by the space reserved for the value, then the key.
@@ -92,6 +101,19 @@ fn hash(prefix: u64, key: &[u8]) -> u32 {
     (hash >> 32) as u32 ^ hash as u32
 }
 
+/// Returns the prefix and the hash of the key `window[..length]`.
+#[inline(always)]
+fn identify(window: &[u8], length: usize) -> (u64, u32) {
+    let prefix = window_prefix(window, length);
+    (prefix, hash(prefix, window.get(..length).unwrap_or_default()))
+}
+
+/// Returns whether two keys of the same length and prefix are equal.
+#[inline(always)]
+fn has_tail(stored: &[u8], key: &[u8]) -> bool {
+    stored.last_chunk::<8>() == key.last_chunk::<8>() && (key.len() <= 16 || stored == key)
+}
+
 impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
     /// Creates a buffer that uses about `limit` bytes of memory.
     pub(crate) fn new(
@@ -114,9 +136,57 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         }
     }
 
+    /// Starts to load the slots at which the search for a hash begins.
+    #[inline(always)]
+    fn prefetch_slots(&self, hash: u32) {
+        let index = hash as usize & (self.slots.len() - 1);
+        self.slots.iter().skip(index).step_by(2).take(2).for_each(order::start_loading);
+    }
+
+    /// Starts to load the entry that a hash most likely belongs to.
+    #[inline(always)]
+    fn prefetch_entry(&self, hash: u32) {
+        let mask = self.slots.len() - 1;
+        let offset = [0, 1, 2].iter().fold(0, |offset, probe| {
+            let slot = self.slots.get((hash as usize + probe) & mask).copied().unwrap_or_default();
+            std::hint::select_unpredictable(slot.hash == hash, slot.offset, offset)
+        });
+        order::prefetch_pair(&self.arena, offset);
+    }
+
+    /// Folds a pair into the entry of its key, or inserts it.
+    #[inline(always)]
+    fn add(&mut self, (prefix, hash): (u64, u32), key: &[u8], value: &[u8]) {
+        let length = key.len();
+        if !self.spiller.admit(length + value.len()) {
+            return;
+        }
+        let digest = &mut self.spiller.stats.digest;
+        digest.keys = digest.keys.wrapping_add(hash.into());
+        let mask = self.slots.len() - 1;
+        let mut index = hash as usize & mask;
+        while let Some(slot) = self.slots.get(index).copied() {
+            if slot.offset == 0 {
+                break;
+            }
+            if slot.prefix == prefix
+                && slot.key_length as usize == length
+                && (length <= 8 || slot.hash == hash && has_tail(entry(&self.arena, &slot).0, key))
+            {
+                return self.fold(index, slot, key, value);
+            }
+            index = (index + 1) & mask;
+        }
+        self.insert(prefix, hash, key, value, value.len());
+    }
+
     /// Inserts a new key, reserving at least `capacity` bytes for its value. Spills or grows the
     /// table first if necessary.
     fn insert(&mut self, prefix: u64, hash: u32, key: &[u8], value: &[u8], capacity: usize) {
+        let bucket = self.partition.reduce_of(key, self.spiller.buckets());
+        if !self.spiller.check_bucket(bucket) {
+            return;
+        }
         let entry = ENTRY_HEADER_BYTES + capacity.max(value.len()) + key.len();
         let needs_growth = (self.used + 1) * 8 > self.slots.len() * 5;
         // During a resize, the old table and the new one of twice its size coexist.
@@ -140,7 +210,7 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         let mut index = hash as usize & mask;
         while let Some(slot) = self.slots.get_mut(index) {
             if slot.offset == 0 {
-                *slot = CombineSlot { prefix, hash, key_length: key.len() as u32, offset };
+                *slot = CombineSlot { prefix, hash, bucket, key_length: key.len() as u32, offset };
                 self.used += 1;
                 return;
             }
@@ -236,27 +306,15 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
     /// Sorts and writes the slots, which must all be occupied. Returns false on error.
     fn write_run(&mut self) -> bool {
         let arena = &self.arena;
-        // A slot's hash becomes its bucket, and its prefix becomes big-endian to sort like the key.
-        for batch in self.slots.chunks_mut(PREFETCH_ENTRIES) {
-            order::prefetch(batch, arena);
-            for slot in batch {
-                slot.prefix = slot.prefix.swap_bytes();
-                slot.hash = self.partition.reduce_of(slot.key(arena), self.spiller.buckets());
-                if !self.spiller.check_bucket(slot.hash) {
-                    return false;
-                }
-            }
-        }
+        // The prefixes become big-endian, to sort like the keys.
+        self.slots.iter_mut().for_each(|slot| slot.prefix = slot.prefix.swap_bytes());
         sort_slots(&mut self.slots, arena);
         let mut digest = self.spiller.stats.digest.pairs;
         let is_written = self.spiller.spill(|writer| {
-            for batch in self.slots.chunks(PREFETCH_ENTRIES) {
-                order::prefetch(batch, arena);
-                for slot in batch {
-                    let (key, value) = entry(arena, slot);
-                    digest = digest.wrapping_add(hash_pair(slot.hash, key, value).1);
-                    writer.push(slot.hash, key, value)?;
-                }
+            for slot in order::prefetching(&self.slots, arena) {
+                let (key, value) = entry(arena, slot);
+                digest = digest.wrapping_add(hash_pair(slot.bucket, key, value).1);
+                writer.push(slot.bucket, key, value)?;
             }
             Ok(self.slots.len() as u64)
         });
@@ -306,36 +364,37 @@ impl<C: Combiner, P: Partition> Emit for CombineBuffer<C, P> {
 
     #[inline(always)]
     fn emit_within(&mut self, window: &[u8], length: usize, value: &[u8]) {
-        let Some(key) = window.get(..length) else { return };
-        if !self.spiller.admit(length + value.len()) {
-            return;
+        if let Some(key) = window.get(..length) {
+            self.add(identify(window, length), key, value);
         }
-        let prefix = window_prefix(window, length);
-        let hash = hash(prefix, key);
-        let digest = &mut self.spiller.stats.digest;
-        digest.keys = digest.keys.wrapping_add(hash.into());
-        let mask = self.slots.len() - 1;
-        let mut index = hash as usize & mask;
-        while let Some(slot) = self.slots.get(index).copied() {
-            if slot.offset == 0 {
-                break;
+    }
+
+    fn emit_all(&mut self, pairs: &Pairs) {
+        for chunk in pairs.chunks() {
+            let is_large = self.slots.len() >= PREFETCH_SLOTS;
+            let mut hashes = [(0, 0); Pairs::COUNT + PREFETCH_DISTANCE];
+            for (hash, (window, length, _)) in hashes.iter_mut().zip(chunk.clone()) {
+                *hash = identify(window, length);
+                if is_large {
+                    self.prefetch_slots(hash.1);
+                }
             }
-            if slot.prefix == prefix
-                && slot.key_length as usize == length
-                && (length <= 8 || (slot.hash == hash && entry(&self.arena, &slot).0 == key))
-            {
-                return self.fold(index, slot, key, value);
+            let (first, later) = hashes.split_at(PREFETCH_DISTANCE);
+            first.iter().filter(|_| is_large).for_each(|hash| self.prefetch_entry(hash.1));
+            for ((hash, later), (window, length, value)) in hashes.iter().zip(later).zip(chunk) {
+                if is_large {
+                    self.prefetch_entry(later.1);
+                }
+                self.add(*hash, window.get(..length).unwrap_or_default(), value);
             }
-            index = (index + 1) & mask;
         }
-        self.insert(prefix, hash, key, value, value.len());
     }
 
     fn emit_combined(&mut self, key: &[u8], value: &[u8], pairs: u64) {
         let (stats, others) = (&mut self.spiller.stats, pairs.saturating_sub(1));
         stats.emitted += others;
         stats.emitted_bytes += others * (key.len() + value.len()) as u64;
-        let hash = u64::from(hash(window_prefix(key, key.len()), key));
+        let hash = u64::from(identify(key, key.len()).1);
         stats.digest.keys = stats.digest.keys.wrapping_add(hash.wrapping_mul(others));
         self.emit(key, value);
     }

@@ -2,20 +2,22 @@
 //!
 //! Entries are small and point into an arena that is far larger than the CPU's caches. Sorting
 //! therefore compares integers in the entries, and reads keys only to break ties, eight bytes at a
-//! time. Reads of the arena are issued in batches, so that their cache misses overlap.
+//! time. Reads of the arena are issued early, so that their cache misses overlap.
 
 use super::prefix::sort_prefix;
 
 /// The number of entries whose arena reads overlap.
-pub(super) const PREFETCH_ENTRIES: usize = 32;
+const PREFETCH_ENTRIES: usize = 16;
 const CACHE_LINE_BYTES: usize = 64;
 
-/// Ties among at most this many entries, or beyond this key length, compare whole keys.
-const SMALL_TIE_MAX: usize = 8;
+/// Ties beyond this key length compare whole keys.
 const DEPTH_MAX: usize = 128;
 
 /// A reference to a pair in an arena.
 pub(super) trait SortEntry {
+    /// Ties among at most this many entries compare whole keys.
+    const SMALL_TIE_MAX: usize = 8;
+
     fn bucket(&self) -> u32;
     /// Returns eight bytes of the key as an order-preserving integer, at first its first eight.
     fn prefix(&self) -> u64;
@@ -24,12 +26,40 @@ pub(super) trait SortEntry {
     fn key<'a>(&self, arena: &'a [u8]) -> &'a [u8];
 }
 
-/// Loads the start of each entry's pair into the cache.
+/// Starts to load a value into the cache.
+#[inline(always)]
+pub(super) fn start_loading<T: Copy>(value: &T) {
+    #[cfg(target_arch = "x86_64")]
+    #[expect(unsafe_code, reason = "calls a function that needs a CPU feature")]
+    // SAFETY: every x86-64 CPU has SSE.
+    unsafe {
+        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+        _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(value).cast());
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    std::hint::black_box(*value);
+}
+
+/// Starts to load the beginning of the pair at `offset`.
+#[inline(always)]
+pub(super) fn prefetch_pair(arena: &[u8], offset: u32) {
+    for at in [offset as usize, offset as usize + CACHE_LINE_BYTES] {
+        arena.get(at).into_iter().for_each(start_loading);
+    }
+}
+
+/// Iterates over entries, and loads their pairs ahead of their use.
 #[inline]
-pub(super) fn prefetch(entries: &[impl SortEntry], arena: &[u8]) {
-    let byte = |offset: usize| arena.get(offset).copied().unwrap_or_default();
-    let offsets = entries.iter().map(|entry| entry.offset() as usize);
-    std::hint::black_box(offsets.fold(0, |sum, at| sum ^ byte(at) ^ byte(at + CACHE_LINE_BYTES)));
+pub(super) fn prefetching<'a, E: SortEntry>(
+    entries: &'a [E],
+    arena: &'a [u8],
+) -> impl Iterator<Item = &'a E> {
+    entries.iter().enumerate().map(move |(index, entry)| {
+        if let Some(later) = entries.get(index + PREFETCH_ENTRIES) {
+            prefetch_pair(arena, later.offset());
+        }
+        entry
+    })
 }
 
 /// Sorts entries by bucket, key and offset. Overwrites their prefixes.
@@ -47,7 +77,7 @@ fn sort_from<E: SortEntry>(entries: &mut [E], arena: &[u8], depth: usize) {
     let depth = depth + size_of::<u64>();
     let is_tie = |a: &E, b: &E| (a.bucket(), a.prefix()) == (b.bucket(), b.prefix());
     for tied in entries.chunk_by_mut(is_tie).filter(|tied| tied.len() > 1) {
-        if tied.len() > SMALL_TIE_MAX && depth < DEPTH_MAX && load_prefixes(tied, arena, depth) {
+        if tied.len() > E::SMALL_TIE_MAX && depth < DEPTH_MAX && load_prefixes(tied, arena, depth) {
             sort_from(tied, arena, depth);
         } else {
             tied.sort_unstable_by_key(|entry| (entry.key(arena), entry.offset()));
@@ -59,7 +89,7 @@ fn sort_from<E: SortEntry>(entries: &mut [E], arena: &[u8], depth: usize) {
 fn load_prefixes(entries: &mut [impl SortEntry], arena: &[u8], depth: usize) -> bool {
     let mut has_bytes = false;
     for batch in entries.chunks_mut(PREFETCH_ENTRIES) {
-        prefetch(batch, arena);
+        batch.iter().for_each(|entry| prefetch_pair(arena, entry.offset()));
         for entry in batch {
             let rest = entry.key(arena).get(depth..).unwrap_or_default();
             has_bytes |= !rest.is_empty();

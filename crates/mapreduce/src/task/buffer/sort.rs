@@ -2,7 +2,7 @@
 //!
 //! It keeps every pair and sorts when full. The sort is stable: equal keys stay in emission order.
 
-use super::order::{self, PREFETCH_ENTRIES, SortEntry};
+use super::order::{self, SortEntry};
 use super::prefix::sort_prefix;
 use super::spill::{Spiller, hash_pair};
 use crate::api::{Emit, Partition};
@@ -77,9 +77,8 @@ impl<P: Partition> SortBuffer<P> {
         sort_entries(&mut self.entries, arena);
         let entries = &self.entries;
         let ok = self.spiller.spill(|writer| {
-            for batch in entries.chunks(PREFETCH_ENTRIES) {
-                order::prefetch(batch, arena);
-                batch.iter().try_for_each(|entry| write_entry(writer, arena, entry))?;
+            for entry in order::prefetching(entries, arena) {
+                write_entry(writer, arena, entry)?;
             }
             Ok(entries.len() as u64)
         });
