@@ -118,7 +118,10 @@ fn scan_unicode(
 
 /// Normalizes `text` to NFC.
 pub(crate) fn to_nfc(text: &str) -> Cow<'_, str> {
-    if text.is_ascii() {
+    // Latin and Cyrillic letters and Chinese characters never change, or combine with the one before.
+    if text.is_ascii()
+        || text.bytes().all(|byte| matches!(byte, ..0xcc | 0xd0 | 0xd1 | 0xe4..=0xe9))
+    {
         return Cow::Borrowed(text);
     }
     ComposingNormalizerBorrowed::new_nfc().normalize(text)
@@ -201,6 +204,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn normalization_has_no_wrong_shortcut() {
+        for character in '\0'..'\u{a000}' {
+            let text = format!("a{character}{character}");
+            assert_eq!(to_nfc(&text), ComposingNormalizerBorrowed::new_nfc().normalize(&text));
+        }
+    }
 
     fn tokenize(text: &[u8]) -> Vec<Vec<u8>> {
         let mut tokens = Vec::new();
