@@ -8,6 +8,7 @@ use super::layout::{Layout, RowShape};
 use super::location::TablePart;
 use super::options::{DecimalMark, ReadOptions};
 use super::parser::{PartParser, Projection};
+use super::rows::TableRow;
 use super::rows::Values;
 use super::schema::is_result_name;
 use super::trim_cell;
@@ -25,7 +26,7 @@ pub(super) fn with_evidence(layout: Layout, head: &[u8], projection: &Projection
     let (mut shown, mut rows) = (Vec::new(), 0);
     let mut parser = PartParser::lenient(TablePart::default(), layout.clone(), projection);
     // Bad rows are reported when the job reads them.
-    let _ = parser.feed(head, |row| {
+    let _ = parser.feed(head, &mut |row: &TableRow<'_>| {
         rows += 1;
         if let (Values::Cells { row, .. }, ..=WHOLE_ROWS_MAX) = (&row.values, rows) {
             shown.extend(row.iter().filter_map(implied_mark));

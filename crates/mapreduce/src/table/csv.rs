@@ -1,18 +1,40 @@
-//! Splitting of CSV rows into cells, and writing of cells.
+//! The cells of CSV rows, the parser of rows with any quoting, and the writing of cells.
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
+use wide::u8x16;
 
 use super::options::Escape;
 use super::trim_cell;
+
+/// The way in which the cells of a row are stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RowForm {
+    /// As written, in a table without quoting.
+    Literal,
+    /// As written. The quotes around a cell are not part of it, and doubled ones are still doubled.
+    Quoted,
+    /// Without separators and quoting, as a [`RowReader`] copies them.
+    Copied,
+}
+
+impl RowForm {
+    /// Returns the number of quotes on each side of the cell at `start`.
+    #[inline(always)]
+    pub(super) fn quote_bytes(self, text: &[u8], start: usize) -> usize {
+        // Many tables quote only some cells, which no branch would predict.
+        usize::from((self == Self::Quoted) & (text.get(start) == Some(&b'"')))
+    }
+}
 
 /// The cells of a row.
 #[derive(Clone, Copy)]
 pub(super) struct Row<'a> {
     pub(super) text: &'a [u8],
+    /// The offset of the first cell in `text`.
+    pub(super) start: usize,
     /// The end offset of each cell in `text`.
     pub(super) ends: &'a [usize],
-    /// The number of bytes between cells in `text`.
-    pub(super) gap: usize,
+    pub(super) form: RowForm,
 }
 
 impl<'a> Row<'a> {
@@ -20,9 +42,14 @@ impl<'a> Row<'a> {
         self.ends.len()
     }
 
-    /// Returns whether the row's line has a quote, so that a [`RowReader`] has parsed it.
+    /// Returns whether the row's line has a quote, in a table with quoting.
     pub(super) fn has_quotes(&self) -> bool {
-        self.gap == 0
+        let source = || self.text.get(self.start..*self.ends.last()?);
+        match self.form {
+            RowForm::Literal => false,
+            RowForm::Quoted => source().is_some_and(|source| source.contains(&b'"')),
+            RowForm::Copied => true,
+        }
     }
 
     /// Returns the cell at the given index, or an empty one if the row is shorter.
@@ -30,7 +57,10 @@ impl<'a> Row<'a> {
     pub(super) fn cell(&self, index: usize) -> &'a [u8] {
         let Some(end) = self.ends.get(index) else { return b"" };
         let before = index.checked_sub(1).and_then(|before| self.ends.get(before));
-        self.text.get(before.map_or(0, |end| end + self.gap)..*end).unwrap_or_default()
+        let gap = usize::from(self.form != RowForm::Copied);
+        let start = before.map_or(self.start, |end| end + gap);
+        let quote = self.form.quote_bytes(self.text, start);
+        self.text.get(start + quote..*end - quote).unwrap_or_default()
     }
 
     pub(super) fn iter(self) -> impl Iterator<Item = &'a [u8]> {
@@ -38,51 +68,10 @@ impl<'a> Row<'a> {
     }
 }
 
-/// Finds the cell ends of the first line in `text`, and returns the line's length. Returns `None`
-/// if the line contains `quote`, in which case it needs a [`RowReader`].
-///
-/// Most rows have no quotes. This path copies nothing, and tests eight bytes at a time.
-#[inline]
-pub(super) fn split_unquoted(
-    text: &[u8],
-    separator: u8,
-    quote: u8,
-    ends: &mut Vec<usize>,
-) -> Option<usize> {
-    const EACH: u64 = 0x0101_0101_0101_0101;
-    const LOW: u64 = 0x7f * EACH;
-    ends.clear();
-    let mut offset = 0;
-    loop {
-        let rest = text.get(offset..).unwrap_or_default();
-        let chunk = rest.first_chunk::<8>().copied().unwrap_or_else(|| {
-            std::array::from_fn(|index| rest.get(index).copied().unwrap_or(b'\n'))
-        });
-        let word = u64::from_le_bytes(chunk);
-        // The high bit of each byte is set unless the byte equals `byte`.
-        let differs = |byte: u8| {
-            let difference = word ^ (u64::from(byte) * EACH);
-            ((difference & LOW) + LOW) | difference | LOW
-        };
-        let stops = !(differs(b'\n') & differs(b'\r') & differs(quote));
-        let mut separators = !differs(separator) & stops.wrapping_sub(1) & !stops;
-        while separators != 0 {
-            ends.push(offset + separators.trailing_zeros() as usize / 8);
-            separators &= separators - 1;
-        }
-        if stops != 0 {
-            let end = offset + stops.trailing_zeros() as usize / 8;
-            ends.push(end);
-            return matches!(text.get(end), None | Some(b'\n' | b'\r')).then_some(end);
-        }
-        offset += 8;
-    }
-}
-
 /// The step by which the buffer of cells grows. Doubling would touch up to twice a row's memory.
 const GROWTH_BYTES: usize = 64 << 10;
 
-/// An incremental parser for rows with quotes.
+/// An incremental parser, which copies the cells.
 pub(super) struct RowReader {
     reader: Reader,
     /// The current row's concatenated cells, whose end offsets are in `ends`.
@@ -139,7 +128,8 @@ impl RowReader {
 
     /// Returns the row that was just completed.
     pub(super) fn row(&self) -> Row<'_> {
-        Row { text: &self.cells, ends: self.ends.get(..self.count).unwrap_or_default(), gap: 0 }
+        let ends = self.ends.get(..self.count).unwrap_or_default();
+        Row { text: &self.cells, start: 0, ends, form: RowForm::Copied }
     }
 }
 
@@ -177,17 +167,30 @@ fn skip_quoted(mut text: &[u8], escape: Escape) -> &[u8] {
     }
 }
 
+/// Returns whether a cell has a comma, a quote or a line break.
+#[inline]
+fn has_special_byte(cell: &[u8]) -> bool {
+    let is_special = |byte: &u8| matches!(byte, b',' | b'"' | b'\n' | b'\r');
+    let Some(last) = cell.last_chunk() else { return cell.iter().any(is_special) };
+    cell.as_chunks().0.iter().chain([last]).any(|bytes| {
+        let is = |byte| u8x16::from_array(*bytes).simd_eq(u8x16::splat(byte));
+        (is(b',') | is(b'"') | is(b'\n') | is(b'\r')).any()
+    })
+}
+
 /// Writes a cell, quoted if necessary.
 pub(super) fn write_cell(cell: &[u8], out: &mut Vec<u8>) {
-    if !cell.iter().any(|byte| matches!(byte, b',' | b'"' | b'\n' | b'\r'))
-        && trim_cell(cell).len() == cell.len()
-    {
+    if !has_special_byte(cell) && trim_cell(cell).len() == cell.len() {
         return out.extend_from_slice(cell);
     }
     out.push(b'"');
-    for byte in cell {
-        out.extend(std::iter::repeat_n(*byte, if *byte == b'"' { 2 } else { 1 }));
+    let mut start = 0;
+    for quote in memchr::memchr_iter(b'"', cell) {
+        // The next piece starts with the same quote.
+        out.extend_from_slice(&cell[start..=quote]);
+        start = quote;
     }
+    out.extend_from_slice(&cell[start..]);
     out.push(b'"');
 }
 
@@ -199,25 +202,4 @@ pub(super) fn write_inert_cell(cell: &[u8], out: &mut Vec<u8>) {
         _ => false,
     };
     if is_formula { write_cell(&[b"'", cell].concat(), out) } else { write_cell(cell, out) }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn unquoted_split_matches_reference(
-            text in prop::collection::vec(prop::sample::select(&b"aaa,,\xac\0\n\r\""[..]), 0..40),
-        ) {
-            let line = text.split(|byte| matches!(byte, b'\n' | b'\r')).next().unwrap();
-            let mut ends = Vec::new();
-            let length = split_unquoted(&text, b',', b'"', &mut ends);
-            prop_assert_eq!(length, (!line.contains(&b'"')).then_some(line.len()));
-            let row = Row { text: &text, ends: &ends, gap: 1 };
-            prop_assert!(length.is_none() || row.iter().eq(line.split(|byte| *byte == b',')));
-        }
-    }
 }

@@ -7,12 +7,14 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::cells::values::Field;
 use super::layout::names_match;
 
 /// An object's value for one column.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct JsonField<'a> {
-    value: Option<&'a RawValue>,
+    /// The value as written, which is valid JSON.
+    value: Option<&'a [u8]>,
     is_exact: bool,
 }
 
@@ -22,20 +24,48 @@ impl<'a> JsonField<'a> {
         self.value.is_some()
     }
 
-    /// Returns the value as text, and whether it is a string. The text is the content of a string,
-    /// or the raw JSON of any other value. Returns `None` for `null`.
-    pub(super) fn text(&self) -> Option<(Cow<'a, str>, bool)> {
-        let raw = self.value?.get();
-        match raw.as_bytes().first() {
-            Some(b'"') => {
-                let text = serde_json::from_str::<Text<'a>>(raw).map(|text| text.0);
-                let repaired = |_| serde_json::from_slice(&repair(raw.as_bytes())).map(Cow::Owned);
-                Some((text.or_else(repaired).unwrap_or(Cow::Borrowed(raw)), true))
-            }
-            _ if raw == "null" => None,
-            _ => Some((Cow::Borrowed(raw), false)),
+    /// Takes the value of a key that names the column. An exact spelling wins over another. Returns
+    /// false if the key is a duplicate.
+    #[inline]
+    pub(super) fn assign(&mut self, value: &'a [u8], is_exact: bool) -> bool {
+        let is_duplicate = self.value.is_some() && self.is_exact == is_exact;
+        if is_exact || !self.is_exact {
+            *self = JsonField { value: Some(value), is_exact };
+        }
+        !is_duplicate
+    }
+
+    /// Returns the value. A string keeps its escapes.
+    #[inline(always)]
+    pub(super) fn as_written(&self) -> Field<'a> {
+        match self.value {
+            Some([b'"', text @ .., _]) => Field::JsonString(text),
+            None | Some([b'n', ..]) => Field::JsonNull,
+            Some(raw) => Field::JsonLiteral(raw),
         }
     }
+
+    /// Returns the content of a string that has escapes.
+    #[inline(always)]
+    pub(super) fn unescape(&self) -> Option<Vec<u8>> {
+        self.value.filter(|raw| raw.starts_with(b"\"") && raw.contains(&b'\\')).map(unescape)
+    }
+}
+
+fn unescape(raw: &[u8]) -> Vec<u8> {
+    let text = serde_json::from_slice(raw).or_else(|_| serde_json::from_slice(&repair(raw)));
+    text.map_or_else(|_| raw.to_vec(), String::into_bytes)
+}
+
+/// Returns the content of a key, if it is valid.
+pub(super) fn decode_key(raw: &[u8]) -> Option<Cow<'_, str>> {
+    serde_json::from_slice(raw).ok().map(|Text(key)| key)
+}
+
+/// Returns whether `key` is the exact spelling of `column`, or `None` if it names another column.
+pub(super) fn match_column(key: &str, column: &str) -> Option<bool> {
+    let is_exact = key == column;
+    (is_exact || names_match(key, column)).then_some(is_exact)
 }
 
 /// Returns the keys of the object in `line`.
@@ -101,6 +131,7 @@ pub(super) fn extract_fields<'a>(
     columns: &[String],
     fields: &mut [JsonField<'a>],
 ) -> Result<(), serde_json::Error> {
+    fields.fill(JsonField::default());
     let mut deserializer = serde_json::Deserializer::from_slice(line);
     ColumnVisitor { columns, fields }.deserialize(&mut deserializer)?;
     deserializer.end()
@@ -125,19 +156,13 @@ impl<'a> Visitor<'a> for ColumnVisitor<'_, '_, 'a> {
         while let Some(Text(key)) = map.next_key::<Text<'a>>()? {
             let mut value = None;
             for (column, field) in self.columns.iter().zip(self.fields.iter_mut()) {
-                let is_exact = key == column.as_str();
-                if !is_exact && !names_match(&key, column) {
-                    continue;
-                }
+                let Some(is_exact) = match_column(&key, column) else { continue };
                 let value = match value {
                     Some(value) => value,
                     None => *value.insert(map.next_value::<&'a RawValue>()?),
                 };
-                if field.value.is_some() && field.is_exact == is_exact {
+                if !field.assign(value.get().as_bytes(), is_exact) {
                     return Err(A::Error::custom(format!("duplicate key `{key}`")));
-                }
-                if is_exact || !field.is_exact {
-                    *field = JsonField { value: Some(value), is_exact };
                 }
             }
             if value.is_none() {

@@ -168,7 +168,7 @@ fn write_row(row: &TableRow<'_>, is_json: bool, out: &mut Vec<u8>) -> Result<(),
     }
     let count = match &row.values {
         Values::Cells { indexes, .. } => indexes.len(),
-        Values::Object { texts, .. } => texts.len(),
+        Values::Object { fields, .. } => fields.len(),
     };
     let names = row.layout.cells().map_or(&[][..], |cells| &cells.names);
     for column in 0..count {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::bad_rows::BadRowFile;
+use super::columns::ColumnBatch;
 use super::reader::TableReader;
-use super::rows::TableRow;
+use super::rows::{OnRow, TableRow};
 use super::tables::Tables;
 use crate::api::{Batch, Emit, Mapper, Record};
 use crate::error::UserError;
@@ -17,12 +18,41 @@ pub trait MapRow: Send {
     /// Same as [`Mapper::map`]. Use [`TableRow::error`] to include the line number.
     fn map<E: Emit>(&mut self, row: &TableRow<'_>, out: &mut E) -> Result<(), UserError>;
 
+    /// Returns whether rows should first be offered to [`MapRow::map_columns`].
+    #[doc(hidden)]
+    fn takes_columns(&self) -> bool {
+        false
+    }
+
+    /// Maps some rows of a batch, and returns them. The others follow one by one.
+    #[doc(hidden)]
+    fn map_columns<E: Emit>(&mut self, _batch: &ColumnBatch<'_>, _out: &mut E) -> u64 {
+        0
+    }
+
     /// Runs after the task's last row.
     ///
     /// # Errors
     /// Same as [`Mapper::map`].
     fn finish<E: Emit>(&mut self, _out: &mut E) -> Result<(), UserError> {
         Ok(())
+    }
+}
+
+/// A row mapper with its output.
+struct Mapping<'a, M, E>(&'a mut M, &'a mut E);
+
+impl<M: MapRow, E: Emit> OnRow for Mapping<'_, M, E> {
+    fn row(&mut self, row: &TableRow<'_>) -> Result<(), UserError> {
+        self.0.map(row, self.1)
+    }
+
+    fn takes_columns(&self) -> bool {
+        self.0.takes_columns()
+    }
+
+    fn columns(&mut self, batch: &ColumnBatch<'_>) -> u64 {
+        self.0.map_columns(batch, self.1)
     }
 }
 
@@ -50,7 +80,7 @@ impl<M: MapRow> Rows<M> {
     }
 
     fn feed<E: Emit>(&mut self, batch: Batch<'_>, out: &mut E) -> Result<(), UserError> {
-        let mut on_row = |row: &TableRow<'_>| self.inner.map(row, out);
+        let mut on_row = Mapping(&mut self.inner, out);
         if !self.reader.continues_with(&batch) {
             self.reader.finish(&mut on_row)?;
             let layout = self.tables.layout(batch.source.number);
@@ -101,7 +131,7 @@ impl<M: MapRow> Mapper for Rows<M> {
     }
 
     fn finish<E: Emit>(&mut self, out: &mut E) -> Result<(), UserError> {
-        let result = self.reader.finish(&mut |row: &TableRow<'_>| self.inner.map(row, out));
+        let result = self.reader.finish(&mut Mapping(&mut self.inner, out));
         self.conclude(result)?;
         for (group, name, sum) in self.reader.counters().iter() {
             out.count(group, name, sum);

@@ -12,13 +12,16 @@
 mod aggregation;
 mod bad_rows;
 mod bare_parts;
+mod cell_scanner;
 mod cells;
+mod columns;
 mod conventions;
 mod csv;
 mod detection;
 mod header;
 mod json;
 mod json_keys;
+mod json_scanner;
 mod layout;
 mod lines;
 mod location;
@@ -67,12 +70,20 @@ fn unreadable(name: &[u8], source: io::Error) -> InputError {
     InputError::Unreadable { name: String::from_utf8_lossy(name).into_owned(), source }
 }
 
-/// Trims whitespace from a cell.
-fn trim_cell(cell: &[u8]) -> &[u8] {
+/// Returns whether a cell may start or end with whitespace.
+#[inline(always)]
+fn may_have_padding(cell: &[u8]) -> bool {
     let is_plain = |byte: Option<&u8>| byte.is_none_or(|byte| byte.is_ascii_graphic());
-    if is_plain(cell.first()) && is_plain(cell.last()) {
-        return cell;
-    }
+    !is_plain(cell.first()) || !is_plain(cell.last())
+}
+
+/// Trims whitespace from a cell.
+#[inline]
+fn trim_cell(cell: &[u8]) -> &[u8] {
+    if may_have_padding(cell) { trim_text(cell) } else { cell }
+}
+
+fn trim_text(cell: &[u8]) -> &[u8] {
     match std::str::from_utf8(cell) {
         Ok(text) => text.trim().as_bytes(),
         Err(_) => cell.trim_ascii(),

@@ -1,16 +1,20 @@
 //! Incremental parsing of a part into validated data rows.
 
+use memchr::{memchr, memchr2};
 use serde::{Deserialize, Serialize};
 
 use super::bad_rows::BadRow;
-use super::csv::{Row, RowReader, split_unquoted};
+use super::cell_scanner::{CellScanner, Dialect, FoundRows};
+use super::columns::{Column, ColumnBatch, ROWS_MAX, Span, each_row, filter_rows, first_rows};
+use super::csv::{Row, RowReader};
 use super::json::{self, JsonField};
-use super::layout::{Layout, RowShape};
+use super::json_scanner::JsonScanner;
+use super::layout::{Cells, Layout, RowShape};
 use super::location::{RowLocation, TablePart, after_line_ending, count_lines, line_end};
 use super::options::{Comments, ReadOptions};
 use super::quotes::QuoteTracker;
-use super::rows::{TableRow, Values};
-use super::validation::{RowKind, classify, joins_rows};
+use super::rows::{OnRow, TableRow, Values};
+use super::validation::{DataFilter, RowKind, classify, joins_rows};
 use super::{COUNTER_GROUP, NOT_UTF8, find_non_text};
 use crate::api::counters::Counters;
 use crate::error::UserError;
@@ -66,23 +70,27 @@ impl Projection {
     }
 }
 
-/// A consumer of rows.
-pub(super) trait OnRow: FnMut(&TableRow<'_>) -> Result<(), UserError> {}
-
-impl<F: FnMut(&TableRow<'_>) -> Result<(), UserError>> OnRow for F {}
-
 /// The row parser for one part of a table.
 pub(super) struct PartParser {
     /// The offset of the next expected bytes.
     next: u64,
-    /// The number of lines before `next`.
-    lines: u64,
-    /// The cell ends of the current unquoted row.
-    ends: Vec<usize>,
-    reader: RowReader,
-    /// The text of the current quoted row, and the number of lines before it.
-    quoted: (Vec<u8>, u64),
+    dialect: Dialect,
+    scanner: CellScanner,
+    copier: RowCopier,
+    json: JsonScanner,
+    /// The columns of the current batch.
+    columns: Vec<Column>,
     rows: RowFilter,
+}
+
+/// The parser of the rows that cannot be used in place, because of their quoting or because they
+/// span batches.
+struct RowCopier {
+    reader: RowReader,
+    /// The text of the current row.
+    text: Vec<u8>,
+    /// The number of lines before it.
+    line: u64,
 }
 
 /// The stage that passes data rows on, and accounts for all others.
@@ -90,7 +98,9 @@ struct RowFilter {
     part: TablePart,
     layout: Layout,
     projection: Projection,
-    has_quotes: bool,
+    data: DataFilter,
+    /// The number of lines that have been consumed.
+    lines: u64,
     /// Whether some batch was not UTF-8 text, so that each row must be checked.
     checks_text: bool,
     /// Whether bad rows are collected instead of being errors.
@@ -101,14 +111,14 @@ struct RowFilter {
 
 impl PartParser {
     pub(super) fn new(part: TablePart, layout: Layout, projection: &Projection) -> PartParser {
-        let has_quotes = layout.has_quotes(&projection.options);
-        let (separator, escape) =
-            layout.cells().map(|cells| (cells.separator, cells.escape)).unwrap_or_default();
+        let (has_quotes, no_cells) = (layout.has_quotes(&projection.options), Cells::default());
+        let cells @ &Cells { separator, escape, .. } = layout.cells().unwrap_or(&no_cells);
         let rows = RowFilter {
             part,
+            data: DataFilter::new(cells, projection.options.comments),
             layout,
             projection: projection.clone(),
-            has_quotes,
+            lines: 0,
             checks_text: false,
             collects_bad_rows: projection.options.bad_rows_max > 0,
             bad_rows: Vec::new(),
@@ -117,10 +127,11 @@ impl PartParser {
         let reader = RowReader::new(separator, has_quotes, escape);
         PartParser {
             next: rows.part.start,
-            lines: 0,
-            ends: Vec::new(),
-            reader,
-            quoted: (Vec::new(), 0),
+            dialect: Dialect { separator, has_quotes, escape },
+            scanner: CellScanner::default(),
+            copier: RowCopier { reader, text: Vec::new(), line: 0 },
+            json: JsonScanner::default(),
+            columns: Vec::new(),
             rows,
         }
     }
@@ -143,69 +154,158 @@ impl PartParser {
     }
 
     /// Parses whole lines, and passes each completed row to `on_row`.
-    pub(super) fn feed(
-        &mut self,
-        bytes: &[u8],
-        mut on_row: impl FnMut(&TableRow<'_>) -> Result<(), UserError>,
-    ) -> Result<(), UserError> {
+    pub(super) fn feed(&mut self, bytes: &[u8], on_row: &mut dyn OnRow) -> Result<(), UserError> {
         let preamble = self.rows.layout.begin.saturating_sub(self.next);
         let preamble = usize::try_from(preamble).unwrap_or(usize::MAX).min(bytes.len());
         self.next += bytes.len() as u64;
         let (preamble, mut rest) = bytes.split_at(preamble);
-        self.lines += count_lines(preamble);
+        self.rows.lines += count_lines(preamble);
         // A built-in job's output may hold a NUL byte from a JSON escape, or a file name.
         self.rows.checks_text |= !self.rows.layout.is_job_output() && find_non_text(rest).is_some();
-        let (separator, width_max) = match &self.rows.layout.shape {
-            RowShape::Cells(cells) if cells.is_words() => (cells.separator, cells.width),
-            RowShape::Cells(cells) => (cells.separator, usize::MAX),
-            RowShape::Json => return self.feed_json(rest, &mut on_row),
+        let is_json = match &self.rows.layout.shape {
+            RowShape::Cells(_) => false,
+            RowShape::Json => true,
             RowShape::Empty | RowShape::Archive => return Ok(()),
         };
-        let quote = if self.rows.has_quotes { b'"' } else { b'\n' };
-        let comments = self.rows.projection.options.comments;
-        let has_prefix = |first: u8| comments == Comments::Prefix(first);
         while let Some(&first) = rest.first() {
-            let read = if !self.quoted.0.is_empty() {
-                self.feed_quoted(rest, &mut on_row)?
-            } else if has_prefix(first) && !self.rows.layout.is_job_output() {
+            let mut read = 0;
+            if is_json {
+                read = self.feed_json(rest, on_row)?;
+            } else if self.copier.text.is_empty() && self.rows.comment_prefix() == Some(first) {
                 self.rows.count("comment lines skipped");
-                self.lines += 1;
-                line_end(rest).1
-            } else if let Some(end) = split_unquoted(rest, separator, quote, &mut self.ends) {
-                let text = rest.get(..end).unwrap_or_default();
-                if self.ends.len() > width_max {
-                    self.ends.truncate(width_max.saturating_sub(1));
-                    self.ends.push(end);
-                }
-                self.rows.add(
-                    Row { text, ends: &self.ends, gap: 1 },
-                    text,
-                    self.lines,
-                    &mut on_row,
-                )?;
-                self.lines += 1;
-                after_line_ending(rest, end)
-            } else {
-                self.quoted.1 = self.lines;
-                self.feed_quoted(rest, &mut on_row)?
-            };
+                self.rows.lines += 1;
+                read = line_end(rest).1;
+            } else if self.copier.text.is_empty() {
+                read = self.feed_scanned(rest, on_row)?;
+            }
+            if read == 0 {
+                read = self.copier.feed(rest, &mut self.rows, on_row)?;
+            }
             rest = rest.get(read..).unwrap_or_default();
         }
         Ok(())
     }
 
-    /// Parses up to the end of a row with quotes, and returns the number of bytes consumed.
-    fn feed_quoted(&mut self, bytes: &[u8], on_row: &mut impl OnRow) -> Result<usize, UserError> {
-        let (mut read, is_complete) = self.reader.read(bytes);
+    /// Parses the rows that one search finds, and returns the number of bytes consumed.
+    fn feed_scanned(&mut self, bytes: &[u8], on_row: &mut dyn OnRow) -> Result<usize, UserError> {
+        let Self { scanner, dialect, copier, columns, rows, .. } = self;
+        let (mut found, prefix) = (scanner.find_rows(bytes, *dialect), rows.comment_prefix());
+        let is_comment = |found: &FoundRows<'_>, row| {
+            prefix.is_some_and(|it| found.source(row).starts_with(&[it]))
+        };
+        // The quotes of a comment enclose nothing, so it may be shorter than it seems.
+        if let Some(row) = each_row(found.escaped).find(|row| is_comment(&found, *row)) {
+            found.truncate(row);
+        }
+        let mut left = found.all();
+        if let Some(cells) =
+            rows.layout.cells().filter(|_| on_row.takes_columns() && !rows.checks_text)
+        {
+            let escaped = filter_rows(found.escaped, |row| rows.is_valid_in_place(&found, row));
+            let offered = found.gather(left & !found.escaped | escaped, cells, &rows.data, columns);
+            left ^= on_row.columns(&ColumnBatch {
+                text: bytes,
+                columns,
+                rows: offered,
+                layout: &rows.layout,
+            });
+        }
+        let words = rows.layout.cells().filter(|cells| cells.is_words());
+        let (width_max, mut joined_ends) = (words.map_or(usize::MAX, |it| it.width), Vec::new());
+        let mut first_line = rows.lines;
+        for index in each_row(left | found.escaped) {
+            let (source, mut row, line) =
+                (found.source(index), found.row(index), first_line + index as u64);
+            if found.escaped >> index & 1 == 1 {
+                first_line += memchr2(b'\n', b'\r', source).map_or(0, |_| count_lines(source));
+                if left >> index & 1 == 1 {
+                    rows.lines = line;
+                    copier.feed(
+                        &bytes[found.start(index)..found.start(index + 1)],
+                        rows,
+                        on_row,
+                    )?;
+                }
+            } else if is_comment(&found, index) {
+                rows.count("comment lines skipped");
+            } else {
+                if row.len() > width_max {
+                    joined_ends.clear();
+                    joined_ends.extend(row.ends.iter().take(width_max.saturating_sub(1)));
+                    joined_ends.extend(row.ends.last());
+                    row.ends = &joined_ends;
+                }
+                rows.add(row, source, line, on_row)?;
+            }
+        }
+        rows.lines = first_line + found.len() as u64;
+        Ok(found.start(found.len()))
+    }
+
+    /// Parses a batch of JSON lines, and returns the number of bytes consumed.
+    fn feed_json(&mut self, bytes: &[u8], on_row: &mut dyn OnRow) -> Result<usize, UserError> {
+        let Self { json, columns, rows, .. } = self;
+        let (mut lines, mut count, mut read) = ([Span::default(); ROWS_MAX], 0, 0);
+        while count < ROWS_MAX && read < bytes.len() {
+            let rest = &bytes[read..];
+            let line = &rest[..memchr(b'\n', rest).map_or(rest.len(), |at| at + 1)];
+            let start = read + line.len() - line.trim_ascii_start().len();
+            lines[count] = Span { start, length: line.trim_ascii().len() };
+            (count, read) = (count + 1, read + line.len());
+        }
+        let mut left = first_rows(count);
+        if on_row.takes_columns() && !rows.checks_text {
+            let offered = json.gather(bytes, (&lines, left), &rows.projection.columns, columns);
+            left ^= on_row.columns(&ColumnBatch {
+                text: bytes,
+                columns,
+                rows: offered,
+                layout: &rows.layout,
+            });
+        }
+        for index in each_row(left) {
+            let (Span { start, length }, number) = (lines[index], rows.lines + index as u64);
+            let (line, window) = (&bytes[start..start + length], &bytes[start..]);
+            if line.is_empty() {
+                rows.count("blank lines skipped");
+            } else if let Err(error) = rows.add_object((line, window), number, json, on_row) {
+                rows.reject(error, line, number)?;
+            }
+        }
+        rows.lines += count as u64;
+        Ok(read)
+    }
+
+    /// Passes a last row without a line ending to `on_row`.
+    pub(super) fn finish(&mut self, on_row: &mut dyn OnRow) -> Result<(), UserError> {
+        if !self.copier.text.is_empty() {
+            self.copier.feed(b"", &mut self.rows, on_row)?;
+        }
+        Ok(())
+    }
+}
+
+impl RowCopier {
+    /// Parses up to the end of a row, and returns the number of bytes consumed.
+    fn feed(
+        &mut self,
+        bytes: &[u8],
+        rows: &mut RowFilter,
+        on_row: &mut dyn OnRow,
+    ) -> Result<usize, UserError> {
+        let Self { reader, text, line } = self;
+        let (mut read, is_complete) = reader.read(bytes);
         if is_complete && read > 0 {
             read = after_line_ending(bytes, read - 1);
         }
         let consumed = bytes.get(..read).unwrap_or_default();
-        let (text, line) = &mut self.quoted;
+        if text.is_empty() {
+            *line = rows.lines;
+        }
         text.extend_from_slice(consumed);
-        self.lines += count_lines(consumed);
-        let location = RowLocation { part: &self.rows.part, line: *line };
-        if let Some(limit) = self.rows.part.row_bytes_max
+        rows.lines += count_lines(consumed);
+        let location = rows.location(*line);
+        if let Some(limit) = rows.part.row_bytes_max
             && text.len() > limit + "\r\n".len()
         {
             return Err(location.error(&format!(
@@ -216,7 +316,7 @@ impl PartParser {
         if !is_complete && !bytes.is_empty() {
             return Ok(read);
         }
-        let cells = self.rows.layout.cells();
+        let cells = rows.layout.cells();
         let escape = cells.map(|cells| cells.escape).unwrap_or_default();
         let mut quotes = QuoteTracker::new(cells.map(|cells| cells.separator), escape);
         quotes.scan(text);
@@ -226,60 +326,55 @@ impl PartParser {
             _ if quotes.is_inside() => return Err(location.error(UNTERMINATED)),
             // A stray quote may have joined several rows, which must not count as one bad row.
             Some(_) if count_lines(source) > 0 => return Err(location.error(TEXT_AFTER_QUOTE)),
-            Some(_) => self.rows.reject(location.error(TEXT_AFTER_QUOTE), source, *line)?,
-            None if cells
-                .is_some_and(|cells| joins_rows(source, cells, &self.rows.projection.options)) =>
-            {
-                return Err(location.error(JOINED_ROWS));
-            }
-            None => self.rows.add(self.reader.row(), source, *line, on_row)?,
+            Some(_) => rows.reject(location.error(TEXT_AFTER_QUOTE), source, *line)?,
+            None if rows.joins_rows(source) => return Err(location.error(JOINED_ROWS)),
+            None => rows.add(reader.row(), source, *line, on_row)?,
         }
         text.clear();
         Ok(read)
     }
-
-    fn feed_json(&mut self, bytes: &[u8], on_row: &mut impl OnRow) -> Result<(), UserError> {
-        for line in bytes.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::trim_ascii) {
-            if line.is_empty() {
-                self.rows.count("blank lines skipped");
-            } else if let Err(error) = self.rows.add_object(line, self.lines, on_row) {
-                self.rows.reject(error, line, self.lines)?;
-            }
-            self.lines += 1;
-        }
-        Ok(())
-    }
-
-    /// Passes a last row without a line ending to `on_row`.
-    pub(super) fn finish(
-        &mut self,
-        mut on_row: impl FnMut(&TableRow<'_>) -> Result<(), UserError>,
-    ) -> Result<(), UserError> {
-        if !self.quoted.0.is_empty() {
-            self.feed_quoted(b"", &mut on_row)?;
-        }
-        Ok(())
-    }
 }
 
 impl RowFilter {
+    fn comment_prefix(&self) -> Option<u8> {
+        match self.projection.options.comments {
+            Comments::Prefix(prefix) if !self.layout.is_job_output() => Some(prefix),
+            _ => None,
+        }
+    }
+
+    fn joins_rows(&self, source: &[u8]) -> bool {
+        self.layout.cells().is_some_and(|cells| joins_rows(source, cells, &self.projection.options))
+    }
+
+    /// Returns whether a row with escapes is valid, and has no doubled quotes in the requested cells.
+    fn is_valid_in_place(&self, found: &FoundRows<'_>, index: usize) -> bool {
+        let (row, source) = (found.row(index), found.source(index));
+        let places = self.layout.cells().map_or(&[][..], |cells| &cells.places);
+        places.iter().all(|index| !row.cell(*index).contains(&b'"'))
+            && self.part.row_bytes_max.is_none_or(|limit| source.len() <= limit)
+            && !self.joins_rows(source)
+    }
+
     /// Handles a delimited row, whose text is `source`.
-    #[inline]
     fn add(
         &mut self,
         row: Row<'_>,
         source: &[u8],
         line: u64,
-        on_row: &mut impl OnRow,
+        on_row: &mut dyn OnRow,
     ) -> Result<(), UserError> {
         let Some(cells) = self.layout.cells() else { return Ok(()) };
         if self.checks_text && find_non_text(source).is_some() {
             return self.reject(self.location(line).error(NOT_UTF8), source, line);
         }
         match classify(row, source.starts_with(b"#"), cells, &self.projection.options) {
-            Ok(RowKind::Data) => self.pass(row, source, line, on_row),
-            kind => self.add_irregular(kind, source, line),
+            Ok(RowKind::Data) => {}
+            kind => return self.add_irregular(kind, source, line),
         }
+        let values = Values::Cells { row, source, indexes: &cells.places };
+        let row = TableRow { values, location: self.location(line), layout: &self.layout };
+        on_row.row(&row).or_else(|error| self.reject(error, source, line))
     }
 
     #[cold]
@@ -305,41 +400,31 @@ impl RowFilter {
         Ok(())
     }
 
-    #[inline]
-    fn pass(
-        &mut self,
-        row: Row<'_>,
-        source: &[u8],
+    /// Handles the line `text`, with which `window` starts.
+    fn add_object(
+        &self,
+        (text, window): (&[u8], &[u8]),
         line: u64,
-        on_row: &mut impl OnRow,
+        scanner: &mut JsonScanner,
+        on_row: &mut dyn OnRow,
     ) -> Result<(), UserError> {
-        let indexes = self.layout.cells().map_or(&[][..], |cells| &cells.places);
-        let values = Values::Cells { row, source, indexes, has_quotes: self.has_quotes };
-        match on_row(&TableRow { values, location: self.location(line), layout: &self.layout }) {
-            Ok(()) => Ok(()),
-            Err(error) => self.reject(error, source, line),
-        }
-    }
-
-    fn add_object(&self, text: &[u8], line: u64, on_row: &mut impl OnRow) -> Result<(), UserError> {
+        let (location, columns) = (self.location(line), &self.projection.columns);
         if self.checks_text && find_non_text(text).is_some() {
-            return Err(self.location(line).error(NOT_UTF8));
+            return Err(location.error(NOT_UTF8));
         }
-        let columns = &self.projection.columns;
         let repaired;
-        let mut fields = vec![JsonField::default(); columns.len()];
-        let mut extracted = json::extract_fields(text, columns, &mut fields);
-        if extracted.is_err() {
+        let fields = &mut vec![JsonField::default(); columns.len()];
+        if scanner.extract_fields((window, text.len()), columns, fields).is_none()
+            && json::extract_fields(text, columns, fields).is_err()
+        {
             repaired = json::repair(text);
-            fields.fill(JsonField::default());
-            extracted = json::extract_fields(&repaired, columns, &mut fields);
+            json::extract_fields(&repaired, columns, fields)
+                .map_err(|error| location.error(&format!("invalid JSON object: {error}")))?;
         }
-        if let Err(error) = extracted {
-            return Err(self.location(line).error(&format!("invalid JSON object: {error}")));
-        }
-        let texts: Vec<_> = fields.iter().map(JsonField::text).collect();
-        let values = Values::Object { line: text, fields: &fields, texts: &texts };
-        on_row(&TableRow { values, location: self.location(line), layout: &self.layout })
+        let unescaped = fields.iter().enumerate().filter_map(|(at, it)| Some((at, it.unescape()?)));
+        let unescaped: Vec<_> = unescaped.collect();
+        let values = Values::Object { line: text, fields, unescaped: &unescaped };
+        on_row.row(&TableRow { values, location, layout: &self.layout })
     }
 
     /// Collects a bad row, or returns its error.

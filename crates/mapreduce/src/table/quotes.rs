@@ -6,6 +6,7 @@
 
 use memchr::{memchr_iter, memchr2};
 
+use super::cell_scanner::Dialect;
 use super::options::Escape;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,6 +120,22 @@ impl QuoteTracker {
         self.position += bytes.len() as u64;
     }
 
+    /// Like [`QuoteTracker::scan`], but faster for a long text with many quotes.
+    pub(super) fn scan_long(&mut self, mut bytes: &[u8]) {
+        const SAMPLE_BYTES: usize = 4096;
+        const SAMPLE_QUOTES_MIN: usize = 128;
+        let sample = bytes.get(..SAMPLE_BYTES).unwrap_or_default();
+        let has_many = memchr_iter(b'"', sample).count() >= SAMPLE_QUOTES_MIN;
+        let Some(separator) = self.separator.filter(|_| has_many) else { return self.scan(bytes) };
+        let escape = if self.escape == b'\\' { Escape::Backslash } else { Escape::Doubled };
+        while let Some(row) = self.scan_row(bytes) {
+            let skipped = Dialect { separator, has_quotes: true, escape }.skip_cells(&bytes[row..]);
+            self.position += skipped as u64;
+            self.last_byte = bytes[row + skipped - 1];
+            bytes = &bytes[row + skipped..];
+        }
+    }
+
     /// Processes `bytes` up to the end of a row. Returns the offset after it, or `None` if no row
     /// ends in `bytes`.
     pub(super) fn scan_row(&mut self, bytes: &[u8]) -> Option<usize> {
@@ -139,6 +156,8 @@ impl QuoteTracker {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     /// Returns the rows, checking that they are the same wherever the text is split in two.
@@ -173,6 +192,27 @@ mod tests {
             rows("5\" pipe,x\n\"\"\n\"\"\"\n\"\n"),
             ["5\" pipe,x\n", "\"\"\n", "\"\"\"\n\"\n", ""]
         );
+    }
+
+    proptest! {
+        #[test]
+        fn long_scan_ends_in_the_same_state(
+            pieces in prop::collection::vec(
+                prop::sample::select(&["\"a\",", "\"b\"\"\n\",", "c,", "\"\"\r\n", "\"d\"\n"][..]),
+                1000..1500,
+            ),
+            strays in prop::collection::vec((any::<prop::sample::Index>(), any::<bool>()), 0..4),
+            (escape, cut) in (prop::sample::select(&[Escape::Doubled, Escape::Backslash][..]), 0..8_usize),
+        ) {
+            let mut text = pieces.concat().into_bytes();
+            for (at, is_quote) in strays {
+                text.insert(at.index(text.len()), if is_quote { b'"' } else { b'\\' });
+            }
+            let [mut fast, mut slow] = [(); 2].map(|()| QuoteTracker::new(Some(b','), escape));
+            fast.scan_long(&text[..text.len() - cut]);
+            slow.scan(&text[..text.len() - cut]);
+            prop_assert_eq!(format!("{fast:?}"), format!("{slow:?}"));
+        }
     }
 
     #[test]

@@ -6,7 +6,8 @@ use super::detection::{HEAD_BYTES, detect};
 use super::layout::{Layout, RowShape};
 use super::location::TablePart;
 use super::origin::Origin;
-use super::parser::{OnRow, PartParser, Projection};
+use super::parser::{PartParser, Projection};
+use super::rows::OnRow;
 use crate::api::Batch;
 use crate::api::counters::Counters;
 use crate::error::UserError;
@@ -56,7 +57,7 @@ impl TableReader {
     }
 
     /// Parses the next whole lines of the current part.
-    pub(super) fn feed(&mut self, bytes: &[u8], on_row: &mut impl OnRow) -> Result<(), UserError> {
+    pub(super) fn feed(&mut self, bytes: &[u8], on_row: &mut dyn OnRow) -> Result<(), UserError> {
         let Some(current) = &mut self.current else { return Ok(()) };
         current.next += bytes.len() as u64;
         let Some(parser) = &mut current.parser else {
@@ -73,7 +74,7 @@ impl TableReader {
     }
 
     /// Detects the layout of an archive member, and parses its head.
-    fn detect_member(&mut self, on_row: &mut impl OnRow) -> Result<(), UserError> {
+    fn detect_member(&mut self, on_row: &mut dyn OnRow) -> Result<(), UserError> {
         let Some(current) = self.current.as_ref().filter(|current| current.parser.is_none()) else {
             return Ok(());
         };
@@ -89,7 +90,7 @@ impl TableReader {
     }
 
     /// Finishes the current part, if there is one.
-    pub(super) fn finish(&mut self, on_row: &mut impl OnRow) -> Result<(), UserError> {
+    pub(super) fn finish(&mut self, on_row: &mut dyn OnRow) -> Result<(), UserError> {
         self.detect_member(on_row)?;
         if let Some(CurrentPart { parser: Some(parser), .. }) = &mut self.current {
             parser.finish(on_row)?;

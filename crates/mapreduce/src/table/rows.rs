@@ -1,13 +1,12 @@
 //! The row type that mappers receive.
 
-use std::borrow::Cow;
-
 use super::cells::values::Field;
+use super::columns::ColumnBatch;
 use super::csv::{Row, bytes_after_quote};
 use super::json::JsonField;
 use super::layout::Layout;
 use super::location::RowLocation;
-use super::trim_cell;
+use super::{may_have_padding, trim_cell};
 use crate::error::UserError;
 
 /// A table row, as passed to a row mapper.
@@ -17,6 +16,27 @@ pub struct TableRow<'a> {
     pub(super) layout: &'a Layout,
 }
 
+/// A consumer of rows.
+pub(super) trait OnRow {
+    fn row(&mut self, row: &TableRow<'_>) -> Result<(), UserError>;
+
+    /// Returns whether rows should first be offered in batches.
+    fn takes_columns(&self) -> bool {
+        false
+    }
+
+    /// Consumes some rows of a batch, and returns them.
+    fn columns(&mut self, _batch: &ColumnBatch<'_>) -> u64 {
+        0
+    }
+}
+
+impl<F: FnMut(&TableRow<'_>) -> Result<(), UserError>> OnRow for F {
+    fn row(&mut self, row: &TableRow<'_>) -> Result<(), UserError> {
+        self(row)
+    }
+}
+
 /// The source of a row's column values.
 pub(super) enum Values<'a> {
     Cells {
@@ -24,13 +44,13 @@ pub(super) enum Values<'a> {
         /// The row as written, without its line ending.
         source: &'a [u8],
         indexes: &'a [usize],
-        has_quotes: bool,
     },
-    /// A JSON object, with each column's text and whether it is a string.
+    /// A JSON object.
     Object {
         line: &'a [u8],
         fields: &'a [JsonField<'a>],
-        texts: &'a [Option<(Cow<'a, str>, bool)>],
+        /// The columns whose strings have escapes, each with its content.
+        unescaped: &'a [(usize, Vec<u8>)],
     },
 }
 
@@ -48,29 +68,32 @@ impl TableRow<'_> {
     /// Like [`TableRow::cell`], but keeps the type of a JSON value.
     #[inline]
     pub(super) fn field(&self, column: usize) -> Result<Field<'_>, UserError> {
-        Ok(match &self.values {
-            Values::Cells { row, source, indexes, has_quotes } => {
-                let index = indexes.get(column).copied().unwrap_or(usize::MAX);
-                let cell = row.cell(index);
-                let text = trim_cell(cell);
-                let may_be_quoted = text.len() < cell.len() && *has_quotes && row.has_quotes();
-                Field::Cell(if may_be_quoted {
-                    self.trim_outside_quotes(cell, source, index)?
-                } else {
-                    text
-                })
+        match self.untrimmed_field(column) {
+            Field::Cell(cell) if may_have_padding(cell) => self.trim(cell, column).map(Field::Cell),
+            field => Ok(field),
+        }
+    }
+
+    /// Like [`TableRow::field`], but keeps the whitespace around a cell.
+    #[inline]
+    fn untrimmed_field(&self, column: usize) -> Field<'_> {
+        match &self.values {
+            Values::Cells { row, indexes, .. } => {
+                Field::Cell(row.cell(indexes.get(column).copied().unwrap_or(usize::MAX)))
             }
-            Values::Object { texts, .. } => match texts.get(column) {
-                Some(Some((text, true))) => Field::JsonString(text.as_bytes()),
-                Some(Some((text, false))) => Field::JsonLiteral(text.as_bytes()),
-                _ => Field::JsonNull,
-            },
-        })
+            Values::Object { fields, unescaped, .. } => {
+                let field = fields.get(column).map_or(Field::JsonNull, JsonField::as_written);
+                match unescaped.iter().find(|(escaped, _)| *escaped == column) {
+                    Some((_, text)) => Field::JsonString(text),
+                    None => field,
+                }
+            }
+        }
     }
 
     /// Returns whether a column's cell is in quotes.
     pub(super) fn is_quoted(&self, column: usize) -> bool {
-        let (Values::Cells { row, source, indexes, has_quotes: true }, Some(cells)) =
+        let (Values::Cells { row, source, indexes }, Some(cells)) =
             (&self.values, self.layout.cells())
         else {
             return false;
@@ -80,21 +103,23 @@ impl TableRow<'_> {
             || trim_cell(row.cell(index)).starts_with(b"\"")
     }
 
-    /// Trims `cell`, which is at `index` in the row `source`, but keeps whitespace inside quotes.
-    #[cold]
-    fn trim_outside_quotes<'c>(
-        &self,
-        cell: &'c [u8],
-        source: &[u8],
-        index: usize,
-    ) -> Result<&'c [u8], UserError> {
+    /// Trims the cell of a column, but keeps whitespace inside quotes.
+    #[inline(never)]
+    fn trim<'c>(&self, cell: &'c [u8], column: usize) -> Result<&'c [u8], UserError> {
+        let text = trim_cell(cell);
+        let (source, index) = match (&self.values, text.len() < cell.len()) {
+            (Values::Cells { row, source, indexes }, true) if row.has_quotes() => {
+                (source, indexes.get(column).copied().unwrap_or(usize::MAX))
+            }
+            _ => return Ok(text),
+        };
         if let Some(cells) = self.layout.cells()
             && let Some(padding) = bytes_after_quote(source, index, cells.separator, cells.escape)
         {
             let (quoted, rest) = cell.split_at(cell.len().saturating_sub(padding));
             return Ok(if trim_cell(rest).is_empty() { quoted } else { cell.trim_ascii_end() });
         }
-        match trim_cell(cell) {
+        match text {
             text if !text.starts_with(b"\"") => Ok(text),
             // The CSV parser reads a quote that follows whitespace as literal.
             [_, inner @ .., b'"'] if !inner.contains(&b'"') => Ok(inner),

@@ -151,7 +151,7 @@ fn row_starts(
         } else if offset < next {
             // A byte-order mark is not part of the first cell.
             let has_bom = offset == 0 && bytes.starts_with(b"\xef\xbb\xbf");
-            quotes.scan(bytes.get(if has_bom { 3 } else { 0 }..).unwrap_or_default());
+            quotes.scan_long(bytes.get(if has_bom { 3 } else { 0 }..).unwrap_or_default());
         } else if let Some(end) = quotes.scan_row(bytes) {
             (consumed, is_start) = (end, true);
         }

@@ -3,6 +3,7 @@
 use memchr::{memchr_iter, memchr2, memrchr2};
 
 use super::cells::number::parse_number;
+use super::columns::Span;
 use super::csv::Row;
 use super::layout::Cells;
 use super::options::{Comments, ReadOptions};
@@ -41,6 +42,73 @@ const TOTALS_LABELS: [&str; 19] = [
     "合計",
 ];
 
+/// The spellings of a label that ASCII case folding does not cover.
+const CYRILLIC_LABELS: [&str; 2] = ["Итого", "ИТОГО"];
+
+/// The whitespace of Unicode, except for the range from U+2000 to U+200A.
+const WHITESPACE: &str =
+    "\t\n\x0b\x0c\r \u{85}\u{a0}\u{1680}\u{2028}\u{2029}\u{202f}\u{205f}\u{3000}";
+
+/// A quick test that a row of the right width is data, from the ends of its first cell. It passes no
+/// row that [`classify`] would not, and no comment.
+pub(super) struct DataFilter {
+    /// Whether a byte may start whitespace, a byte-order mark or a comment.
+    is_suspect_first: [bool; 256],
+    /// Whether a byte may end whitespace, or is a label's colon.
+    is_suspect_last: [bool; 256],
+    /// The hashes of the starts of the header's names and of the labels of totals.
+    is_suspect_start: Box<[bool; 1 << START_HASH_BITS]>,
+}
+
+const START_HASH_BITS: u32 = 12;
+
+/// Hashes the first three of `length` bytes, ignoring ASCII case.
+#[inline(always)]
+fn start_hash(bytes: [u8; 4], length: usize) -> usize {
+    let start = (u32::from_le_bytes(bytes) | 0x2020_2020) & !(u32::MAX << (8 * length.min(3)));
+    (start.wrapping_mul(0x9e37_79b9) >> (u32::BITS - START_HASH_BITS)) as usize
+}
+
+impl DataFilter {
+    pub(super) fn new(cells: &Cells, comments: Comments) -> Self {
+        let (mut is_suspect_first, mut is_suspect_last) = ([false; 256], [false; 256]);
+        for space in WHITESPACE.chars().chain('\u{2000}'..='\u{200a}') {
+            let bytes = space.to_string().into_bytes();
+            is_suspect_first[usize::from(bytes[0])] = true;
+            is_suspect_last[usize::from(bytes[bytes.len() - 1])] = true;
+        }
+        let prefix = if let Comments::Prefix(prefix) = comments { prefix } else { b'#' };
+        for byte in [b'#', prefix, 0xef] {
+            is_suspect_first[usize::from(byte)] = true;
+        }
+        is_suspect_last[usize::from(b':')] = true;
+        let mut is_suspect_start = Box::new([false; 1 << START_HASH_BITS]);
+        let names = cells.header.iter().map(String::as_str);
+        for name in names.chain(TOTALS_LABELS).chain(CYRILLIC_LABELS).map(str::as_bytes) {
+            let bytes = std::array::from_fn(|index| name.get(index).copied().unwrap_or_default());
+            is_suspect_start[start_hash(bytes, name.len())] = true;
+            // A cell that repeats such a name has its quote doubled.
+            if name.iter().take(3).any(|byte| *byte == b'"') {
+                is_suspect_start.fill(true);
+            }
+        }
+        Self { is_suspect_first, is_suspect_last, is_suspect_start }
+    }
+
+    /// Tests the first cell `cell` of `text`. It also reads a few bytes around it.
+    #[inline(always)]
+    pub(super) fn passes(&self, text: &[u8], Span { start, length }: Span) -> bool {
+        let first = text.get(start..).and_then(<[u8]>::first_chunk::<4>);
+        let last = text.get(..start + length).and_then(<[u8]>::last_chunk::<4>);
+        let (Some(&first), Some(&last), 1..) = (first, last, length) else { return false };
+        let suffix = u32::from_be_bytes(last) | 0x2020_2020;
+        !(self.is_suspect_first[usize::from(first[0])]
+            | self.is_suspect_last[usize::from(last[3])]
+            | self.is_suspect_start[start_hash(first, length)]
+            | (suffix == u32::from_be_bytes(*b"otal")))
+    }
+}
+
 /// Classifies a row. `starts_with_hash` tells whether its line starts with `#`.
 ///
 /// # Errors
@@ -57,8 +125,11 @@ pub(super) fn classify(
     }
     let first = trim_cell(row.cell(0));
     // Whitespace in quotes is data.
-    let is_blank = |cell: &[u8]| if row.has_quotes() { cell } else { trim_cell(cell) }.is_empty();
-    if first.is_empty() && row.iter().all(is_blank) && (!cells.is_bare || row.len() == 1) {
+    let is_blank = || match row.has_quotes() {
+        true => row.iter().all(<[u8]>::is_empty),
+        false => row.iter().all(|cell| trim_cell(cell).is_empty()),
+    };
+    if first.is_empty() && is_blank() && (!cells.is_bare || row.len() == 1) {
         return Ok(RowKind::Blank);
     }
     if cells.is_bare && !options.skips_totals {
@@ -187,9 +258,7 @@ fn totals_kind(row: Row<'_>, width: usize) -> RowKind {
     }
     let label = first.strip_suffix(b":").unwrap_or(first).trim_ascii_end();
     let is_label = |text: &&str| label.eq_ignore_ascii_case(text.as_bytes());
-    // Cyrillic labels are not covered by ASCII case folding.
-    let is_cyrillic = ["Итого", "ИТОГО"].iter().any(is_label);
-    let has_label = is_cyrillic || TOTALS_LABELS.iter().any(is_label);
+    let has_label = TOTALS_LABELS.iter().chain(&CYRILLIC_LABELS).any(is_label);
     // Spreadsheets also write `Total 2025` and `East Total`. A name like that proves less, so the rest of
     // the row must be numbers.
     let is_total = |word: Option<&[u8]>| word.is_some_and(|it| it.eq_ignore_ascii_case(b"total"));
@@ -199,4 +268,44 @@ fn totals_kind(row: Row<'_>, width: usize) -> RowKind {
             && filled().skip(1).all(|cell| parse_number(cell).is_ok())
     };
     if (has_label || is_qualified()) && has_number(row) { RowKind::Totals } else { RowKind::Data }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::csv::RowReader;
+    use crate::table::options::Escape;
+
+    #[test]
+    fn filter_passes_only_data() {
+        let header = vec!["Name".to_owned(), "5".to_owned()];
+        let cells = Cells { width: 2, header, has_comments: true, ..Cells::default() };
+        let filter = DataFilter::new(&cells, Comments::Detect);
+        let others =
+            ["name", "5", "\u{feff}Name", "# a", "South Total", "Total 5", "", "ship", "12"];
+        let spaces = ('\0'..='\u{3000}').filter(|it| it.is_whitespace() && !"\r\n".contains(*it));
+        let padded = spaces.flat_map(|space| {
+            [format!("{space}{{}},5"), format!("{{}}{space},Name"), format!("{{}}{space},5")]
+        });
+        let lines: Vec<_> =
+            padded.chain(["{},5", "{}:,5", "{} :,5", "{},Name", "{},"].map(String::from)).collect();
+        let (mut reader, mut passed) = (RowReader::new(b',', true, Escape::Doubled), 0);
+        reader.read(b"a\n");
+        for first in TOTALS_LABELS.into_iter().chain(others) {
+            for (line, first) in
+                lines.iter().flat_map(|it| [(it, first.into()), (it, first.to_uppercase())])
+            {
+                let line = line.replace("{}", &first) + "\n";
+                reader.read(line.as_bytes());
+                let cell = Span { start: 4, length: reader.row().cell(0).len() };
+                if filter.passes(format!("a,b\n{line}a,b\n").as_bytes(), cell) {
+                    let (is_hash, options) = (line.starts_with('#'), ReadOptions::default());
+                    let kind = classify(reader.row(), is_hash, &cells, &options);
+                    assert_eq!(kind, Ok(RowKind::Data), "{line}");
+                    passed += 1;
+                }
+            }
+        }
+        assert!(passed >= 12, "{passed}");
+    }
 }

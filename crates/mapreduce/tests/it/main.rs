@@ -1,6 +1,7 @@
 //! End-to-end job tests through the public API.
 
 mod access;
+mod batches;
 mod cluster;
 mod dialects;
 mod failures;

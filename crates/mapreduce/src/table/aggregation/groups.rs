@@ -1,12 +1,14 @@
 //! The aggregation mapper, which turns each row into a group key and tallies.
 
+use std::ops::Range;
 use std::sync::Arc;
 
+use super::batches::BatchMapper;
 use super::keys::{BAD_ROWS_KEY, GROUP_TAG, add_cell};
 use super::query::{Aggregate, Aggregation, Function};
 use super::rescan::Rescanner;
 use super::tally::{GroupTally, Value};
-use crate::api::Emit;
+use crate::api::{Emit, Pairs};
 use crate::error::UserError;
 use crate::table::bad_rows::BadRowFile;
 use crate::table::cells::date::{Date, parse_any_date, parse_date, parse_short_date, year_first};
@@ -14,6 +16,7 @@ use crate::table::cells::decimal::Decimal;
 use crate::table::cells::evidence::ColumnEvidence;
 use crate::table::cells::number::{Number, parse_number, separator_in};
 use crate::table::cells::values::{Field, natural_type};
+use crate::table::columns::ColumnBatch;
 use crate::table::conventions::has_mixed_dates;
 use crate::table::mapper::MapRow;
 use crate::table::options::{DateOrder, DecimalMark, ReadOptions, ValueType};
@@ -37,8 +40,9 @@ pub(super) struct GroupMapper<'a> {
     values: ValueParser<'a>,
     bad_rows: Arc<BadRowFile>,
     nulls: i64,
-    key: Vec<u8>,
-    tallies: Vec<u8>,
+    batches: Option<BatchMapper<'a>>,
+    /// The pairs of the latest rows.
+    pairs: Pairs,
     /// The key suffixes of the row's distinct values.
     distinct: Vec<Vec<u8>>,
 }
@@ -50,28 +54,24 @@ impl<'a> GroupMapper<'a> {
         rescanner: Rescanner<'a>,
         bad_rows: Arc<BadRowFile>,
     ) -> Self {
-        let (key, tallies, distinct) = Default::default();
+        let (pairs, distinct) = Default::default();
         let options = &tables.projection.options;
         let mixed_dates = (0..tables.projection.columns.len())
             .filter(|column| has_mixed_dates(&tables.layouts, *column, options))
             .collect();
         let values = ValueParser { options, rescanner, mixed_dates };
-        Self { aggregation, values, bad_rows, nulls: 0, key, tallies, distinct }
+        let batches = BatchMapper::new(aggregation, options);
+        Self { aggregation, values, bad_rows, nulls: 0, batches, pairs, distinct }
     }
-}
 
-impl MapRow for GroupMapper<'_> {
-    /// Emits nothing unless the whole row is valid, since a bad row may be set aside.
-    #[inline]
-    fn map<E: Emit>(&mut self, row: &TableRow<'_>, out: &mut E) -> Result<(), UserError> {
-        self.key.clear();
-        self.key.push(GROUP_TAG);
+    /// Appends a row's key and tallies. Returns the offset of the tallies, and the number of nulls.
+    fn write_pair(&mut self, row: &TableRow<'_>) -> Result<(usize, i64), UserError> {
+        let bytes = &mut self.pairs.bytes;
+        bytes.push(GROUP_TAG);
         for column in 0..self.aggregation.by.len() {
-            add_cell(&mut self.key, row.cell(column)?).map_err(|reason| row.error(reason))?;
+            add_cell(bytes, row.cell(column)?).map_err(|reason| row.error(reason))?;
         }
-        self.tallies.clear();
-        self.distinct.clear();
-        let mut nulls = 0;
+        let (tallies, mut nulls) = (bytes.len(), 0);
         for (number, (aggregate, column)) in self.aggregation.with_indexes().enumerate() {
             let tally = match aggregate {
                 Aggregate::Rows => Some(GroupTally::one(Value::None)),
@@ -96,28 +96,69 @@ impl MapRow for GroupMapper<'_> {
                 }
             };
             nulls += i64::from(tally.is_none());
-            tally.unwrap_or_default().encode(&mut self.tallies);
+            tally.unwrap_or_default().encode(bytes);
         }
+        Ok((tallies, nulls))
+    }
+
+    fn emit_if_full(&mut self, out: &mut impl Emit) {
+        if self.pairs.is_full() {
+            out.emit_all(&self.pairs);
+            self.pairs.clear();
+        }
+    }
+
+    /// Adds a pair for each distinct value of the row whose group is at `key`.
+    fn write_distinct(&mut self, key: Range<usize>) {
+        for suffix in self.distinct.drain(..) {
+            let start = self.pairs.bytes.len();
+            self.pairs.bytes.extend_from_within(key.clone());
+            self.pairs.bytes.extend_from_slice(&suffix);
+            self.pairs.end_pair(start, self.pairs.bytes.len());
+        }
+    }
+}
+
+impl MapRow for GroupMapper<'_> {
+    /// Emits nothing unless the whole row is valid, since a bad row may be set aside.
+    fn map<E: Emit>(&mut self, row: &TableRow<'_>, out: &mut E) -> Result<(), UserError> {
+        let key = self.pairs.bytes.len();
+        let (tallies, nulls) = self.write_pair(row).inspect_err(|_| {
+            self.pairs.bytes.truncate(key);
+            self.distinct.clear();
+        })?;
         self.nulls += nulls;
-        out.emit(&self.key, &self.tallies);
-        let group_bytes = self.key.len();
-        for suffix in &self.distinct {
-            self.key.extend_from_slice(suffix);
-            out.emit(&self.key, b"");
-            self.key.truncate(group_bytes);
+        self.pairs.end_pair(key, tallies);
+        if !self.distinct.is_empty() {
+            self.write_distinct(key..tallies);
         }
+        self.emit_if_full(out);
         Ok(())
     }
 
+    fn takes_columns(&self) -> bool {
+        self.batches.is_some()
+    }
+
+    fn map_columns<E: Emit>(&mut self, batch: &ColumnBatch<'_>, out: &mut E) -> u64 {
+        let Some(batches) = &mut self.batches else { return 0 };
+        let (rows, nulls) = batches.map(batch, &mut self.pairs, out);
+        self.nulls += i64::from(nulls);
+        self.emit_if_full(out);
+        rows
+    }
+
     fn finish<E: Emit>(&mut self, out: &mut E) -> Result<(), UserError> {
+        out.emit_all(&std::mem::take(&mut self.pairs));
+        self.batches.iter_mut().for_each(|batches| batches.finish(out));
         if self.aggregation.by.is_empty() {
             // An ungrouped query has a result even if there are no rows.
-            self.tallies.clear();
+            let mut tallies = Vec::new();
             self.aggregation
                 .aggregates
                 .iter()
-                .for_each(|_| GroupTally::default().encode(&mut self.tallies));
-            out.emit(&[GROUP_TAG], &self.tallies);
+                .for_each(|_| GroupTally::default().encode(&mut tallies));
+            out.emit(&[GROUP_TAG], &tallies);
         }
         if self.nulls > 0 {
             out.count(COUNTER_GROUP, "null values ignored", self.nulls);
@@ -125,9 +166,9 @@ impl MapRow for GroupMapper<'_> {
         let count = self.bad_rows.count();
         if count > 0 {
             // A reducer checks the limit for the whole job.
-            self.tallies.clear();
-            GroupTally { count, value: Value::None }.encode(&mut self.tallies);
-            out.emit(BAD_ROWS_KEY, &self.tallies);
+            let mut tally = Vec::new();
+            GroupTally { count, value: Value::None }.encode(&mut tally);
+            out.emit(BAD_ROWS_KEY, &tally);
             out.count(COUNTER_GROUP, BAD_ROWS_COUNTER, count.cast_signed());
         }
         Ok(())

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::groups::GroupMapper;
-use super::keys::GroupPartition;
+use super::keys::{GroupPartition, cells_before_suffix};
 use super::query::{Aggregation, Function, Query};
 use super::rescan::Rescanner;
 use super::results::{ResultReducer, TallyCombiner};
@@ -219,7 +219,7 @@ impl<'a> Job for AggregateJob<'a> {
     }
 
     fn partition(&self) -> GroupPartition {
-        GroupPartition { cells: self.query.aggregation.by.len() }
+        GroupPartition { cells: cells_before_suffix(&self.query.aggregation) }
     }
 }
 

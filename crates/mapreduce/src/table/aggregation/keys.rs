@@ -8,8 +8,9 @@
 //!
 //! A group's distinct values go to its reduce task, where they follow the group's own key.
 
-use memchr::memmem;
+use memchr::{memchr, memchr_iter};
 
+use super::query::{Aggregate, Aggregation};
 use crate::api::{HashPartition, Partition};
 use crate::table::csv::write_cell;
 use crate::table::{NOT_UTF8, to_nfc};
@@ -19,7 +20,7 @@ pub(super) const BAD_ROWS_KEY: &[u8] = &[0];
 /// The first byte of a group's key.
 pub(super) const GROUP_TAG: u8 = 1;
 /// The cell terminator in a key. It sorts before any continuation of the cell.
-const CELL_END: [u8; 2] = [0, 1];
+pub(super) const CELL_END: [u8; 2] = [0, 1];
 /// The escape sequence for a zero byte in a cell.
 const ESCAPED_ZERO: [u8; 2] = [0, 2];
 
@@ -29,46 +30,68 @@ pub(super) fn add_cell(key: &mut Vec<u8>, cell: &[u8]) -> Result<(), &'static st
     if cell.iter().all(|byte| (1..0x80).contains(byte)) {
         key.extend_from_slice(cell);
     } else {
-        let text = std::str::from_utf8(cell).map_err(|_| NOT_UTF8)?;
-        for byte in to_nfc(text).bytes() {
-            match byte {
-                0 => key.extend_from_slice(&ESCAPED_ZERO),
-                byte => key.push(byte),
-            }
-        }
+        add_text(key, std::str::from_utf8(cell).map_err(|_| NOT_UTF8)?);
     }
     key.extend_from_slice(&CELL_END);
     Ok(())
 }
 
-/// Splits a key after its group, which has `cells` cells.
-pub(super) fn split_group(key: &[u8], cells: usize) -> (&[u8], &[u8]) {
-    let last = cells.checked_sub(1).and_then(|last| memmem::find_iter(key, &CELL_END).nth(last));
-    key.split_at_checked(last.map_or(1, |at| at + CELL_END.len())).unwrap_or((key, b""))
+#[inline(never)]
+fn add_text(key: &mut Vec<u8>, text: &str) {
+    for (index, piece) in to_nfc(text).split('\0').enumerate() {
+        if index > 0 {
+            key.extend_from_slice(&ESCAPED_ZERO);
+        }
+        key.extend_from_slice(piece.as_bytes());
+    }
+}
+
+/// Returns the number of cells in a group, or `None` if no key continues after its group.
+pub(super) fn cells_before_suffix(aggregation: &Aggregation) -> Option<usize> {
+    let is_distinct = |aggregate| matches!(aggregate, &Aggregate::Distinct(_));
+    aggregation.aggregates.iter().any(is_distinct).then_some(aggregation.by.len())
+}
+
+/// Splits off the first cell of a key without its tag, still escaped.
+#[inline]
+fn split_cell(key: &[u8]) -> Option<(&[u8], &[u8])> {
+    let end = memchr_iter(0, key).find(|zero| key.get(zero + 1) == Some(&CELL_END[1]))?;
+    Some((key.get(..end)?, key.get(end + CELL_END.len()..)?))
+}
+
+/// Splits a key after its group. `cells` is the result of [`cells_before_suffix`].
+#[inline]
+pub(super) fn split_group(key: &[u8], cells: Option<usize>) -> (&[u8], &[u8]) {
+    let Some(cells) = cells else { return (key, b"") };
+    let after_tag = key.get(1..).unwrap_or_default();
+    let rest = (0..cells).try_fold(after_tag, |rest, _| Some(split_cell(rest)?.1));
+    key.split_at(key.len() - rest.unwrap_or(after_tag).len())
 }
 
 /// Writes a group's cells as CSV, each followed by a comma.
 pub(super) fn write_cells(group: &[u8], out: &mut Vec<u8>) {
     let mut rest = group.get(1..).unwrap_or_default();
-    let mut cell = Vec::new();
-    while let Some(zero) = memchr::memchr(0, rest) {
+    let mut unescaped = Vec::new();
+    while let Some(zero) = memchr(0, rest) {
         let (text, escape) = rest.split_at(zero);
-        cell.extend_from_slice(text);
         rest = escape.get(2..).unwrap_or_default();
-        if escape.starts_with(&CELL_END) {
-            write_cell(&cell, out);
-            out.push(b',');
-            cell.clear();
-        } else {
-            cell.push(0);
+        if !escape.starts_with(&CELL_END) {
+            unescaped.extend(text.iter().chain(&[0]));
+            continue;
         }
+        if unescaped.is_empty() {
+            write_cell(text, out);
+        } else {
+            write_cell(&[&std::mem::take(&mut unescaped), text].concat(), out);
+        }
+        out.push(b',');
     }
 }
 
 /// A partitioner that hashes the group in a key.
 pub(super) struct GroupPartition {
-    /// The number of cells in a group.
-    pub(super) cells: usize,
+    /// The result of [`cells_before_suffix`].
+    pub(super) cells: Option<usize>,
 }
 
 impl Partition for GroupPartition {

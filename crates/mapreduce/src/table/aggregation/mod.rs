@@ -1,6 +1,8 @@
 //! Aggregate queries over tables: the job, its mapper and reducer, and the export of its result.
 
+mod batches;
 mod export;
+mod group_cache;
 mod groups;
 mod job;
 mod keys;

@@ -1,8 +1,8 @@
 //! The combiner and the reducer of an aggregation.
 
-use super::keys::{BAD_ROWS_KEY, split_group, write_cells};
+use super::keys::{BAD_ROWS_KEY, cells_before_suffix, split_group, write_cells};
 use super::query::{Aggregate, Aggregation, Function};
-use super::tally::GroupTally;
+use super::tally::{GroupTally, Value};
 use crate::api::{Accumulator, Combiner, Output, Ranking, Reducer, Values};
 use crate::error::TaskError;
 use crate::table::bad_rows::limit_error;
@@ -21,27 +21,41 @@ impl TallyCombiner {
     }
 }
 
-impl Combiner for TallyCombiner {
-    #[inline]
-    fn fold(&mut self, _key: &[u8], accumulator: &mut Accumulator<'_>, mut value: &[u8]) {
+impl TallyCombiner {
+    /// Folds the tallies in `value` into those from number `first` on, which may change their size.
+    #[inline(never)]
+    fn fold_rest(&mut self, accumulator: &mut Accumulator<'_>, first: usize, mut value: &[u8]) {
         self.merged.clear();
         let mut totals = accumulator.bytes();
-        for function in &self.functions {
-            let (Some(mut total), Some(other)) =
-                (GroupTally::decode(&mut totals), GroupTally::decode(&mut value))
-            else {
-                break;
-            };
-            total.add(other, *function);
+        for (number, function) in self.functions.iter().enumerate() {
+            let Some(mut total) = GroupTally::decode(&mut totals) else { break };
+            if number >= first {
+                total.add(GroupTally::decode(&mut value).unwrap_or_default(), *function);
+            }
             total.encode(&mut self.merged);
         }
         accumulator.replace(&self.merged);
     }
 }
 
+impl Combiner for TallyCombiner {
+    #[inline(always)]
+    fn fold(&mut self, _key: &[u8], accumulator: &mut Accumulator<'_>, mut value: &[u8]) {
+        let mut totals = accumulator.bytes_mut();
+        for (number, function) in self.functions.iter().enumerate() {
+            match GroupTally::add_in_place(totals, value, *function) {
+                Some(rest) => (totals, value) = rest,
+                None => return self.fold_rest(accumulator, number, value),
+            }
+        }
+    }
+}
+
 /// A reducer that writes one row per group.
 pub(super) struct ResultReducer<'a> {
     aggregation: &'a Aggregation,
+    /// The result of [`cells_before_suffix`].
+    cells: Option<usize>,
     bad_rows_max: u64,
     /// The current group's tallies. They are complete once its distinct values have been counted.
     tallies: Vec<GroupTally>,
@@ -50,41 +64,55 @@ pub(super) struct ResultReducer<'a> {
     /// The rows with the largest first aggregate, if the query ranks them.
     top: Option<Ranking>,
     rank: Vec<u8>,
+    /// The text of one result.
+    text: Vec<u8>,
 }
 
 impl<'a> ResultReducer<'a> {
     pub(super) fn new(aggregation: &'a Aggregation, bad_rows_max: u64) -> Self {
-        let (tallies, row, rank) = Default::default();
+        let (tallies, row, rank, text) = Default::default();
         Self {
             aggregation,
+            cells: cells_before_suffix(aggregation),
             bad_rows_max,
             tallies,
             row,
             top: aggregation.top.map(Ranking::new),
             rank,
+            text,
         }
     }
 
     /// Writes the current group's row, if there is one.
     fn finish_group(&mut self, out: &mut Output<'_>) -> Result<(), TaskError> {
-        let mut first = None;
-        for (tally, aggregate) in self.tallies.drain(..).zip(&self.aggregation.aggregates) {
+        if self.tallies.is_empty() {
+            return Ok(());
+        }
+        let tallies = self.tallies.drain(..).zip(&self.aggregation.aggregates);
+        for (number, (tally, aggregate)) in tallies.enumerate() {
             let result = tally.result(aggregate.function());
-            let text = result.to_text().ok_or_else(|| {
+            self.text.clear();
+            if !result.write_text(&mut self.text) {
                 let column = aggregate.column().map_or("", String::as_str);
-                TaskError::user(format!(
+                return Err(TaskError::user(format!(
                     "column `{column}`: its values have different types\nhint: pass --type number, \
                      date or text"
-                ))
-            })?;
-            self.row.extend(first.is_some().then_some(b','));
-            write_cell(&text, &mut self.row);
-            first.get_or_insert((result, text));
+                )));
+            }
+            if number > 0 {
+                self.row.push(b',');
+            } else if self.top.is_some() {
+                result.write_rank(&self.text, &mut self.rank);
+            }
+            match result {
+                Value::Number(_) => self.row.extend_from_slice(&self.text),
+                _ => write_cell(&self.text, &mut self.row),
+            }
         }
-        let Some((first, text)) = first else { return Ok(()) };
-        let Some(top) = &mut self.top else { return out.line(&self.row) };
-        first.write_rank(&text, &mut self.rank);
-        top.add(&self.rank, &self.row, out)
+        match &mut self.top {
+            Some(top) => top.add(&self.rank, &self.row, out),
+            None => out.line(&self.row),
+        }
     }
 }
 
@@ -126,7 +154,7 @@ impl Reducer for ResultReducer<'_> {
                 Ok(())
             };
         }
-        let (group, distinct) = split_group(key, self.aggregation.by.len());
+        let (group, distinct) = split_group(key, self.cells);
         if let Some(number) = distinct.first_chunk() {
             if let Some(tally) = self.tallies.get_mut(u32::from_be_bytes(*number) as usize) {
                 tally.count += 1;

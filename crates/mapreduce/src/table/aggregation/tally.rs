@@ -1,7 +1,7 @@
 //! The partial result of one aggregate for one group.
 
 use super::query::Function;
-use crate::table::cells::decimal::Decimal;
+use crate::table::cells::decimal::{Decimal, SmallEncoding, encode_small};
 
 /// The aggregate of some values.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ impl Value {
     }
 
     /// Replaces `rank` with prefix-free bytes that sort larger values first. `text` is the result
-    /// of [`Value::to_text`].
+    /// of [`Value::write_text`].
     pub(super) fn write_rank(&self, text: &[u8], rank: &mut Vec<u8>) {
         let invert = |bytes: &mut [u8]| bytes.iter_mut().for_each(|byte| *byte = !*byte);
         rank.clear();
@@ -58,17 +58,21 @@ impl Value {
         invert(rank);
     }
 
-    /// Returns the value as a cell, or `None` if it is [`Value::Mixed`].
-    pub(super) fn to_text(&self) -> Option<Vec<u8>> {
+    /// Appends the value's text. Returns false if it is [`Value::Mixed`].
+    pub(super) fn write_text(&self, out: &mut Vec<u8>) -> bool {
         match self {
-            Value::None => Some(Vec::new()),
-            Value::Number(number) => Some(number.to_string().into_bytes()),
-            Value::Date(bytes) => bytes.get(DATE_KEY_BYTES..).map(<[u8]>::to_vec),
-            Value::Text(text) => Some(text.clone()),
-            Value::Mixed => None,
+            Value::None => {}
+            Value::Number(number) => number.write(out),
+            Value::Date(bytes) => out.extend(bytes.get(DATE_KEY_BYTES..).unwrap_or_default()),
+            Value::Text(text) => out.extend_from_slice(text),
+            Value::Mixed => return false,
         }
+        true
     }
 }
+
+/// The size of an encoded tally's count and tag.
+const HEADER_BYTES: usize = 9;
 
 /// A count of values, and their aggregate.
 #[derive(Debug, Clone, Default)]
@@ -101,6 +105,32 @@ impl GroupTally {
         }
     }
 
+    /// Merges the first encoded tally of `others` into that of `totals`, and advances past both.
+    /// Returns `None`, and changes nothing, unless they are counts or small sums.
+    #[inline(always)]
+    pub(super) fn add_in_place<'t, 'o>(
+        totals: &'t mut [u8],
+        others: &'o [u8],
+        function: Function,
+    ) -> Option<(&'t mut [u8], &'o [u8])> {
+        let ([count @ .., tag], mut totals) = totals.split_first_chunk_mut::<HEADER_BYTES>()?;
+        let ([other_count @ .., other_tag], mut others) =
+            others.split_first_chunk::<HEADER_BYTES>()?;
+        match (*tag, other_tag, function) {
+            (0, 0, _) => {}
+            (1, 1, Function::Sum | Function::Average) => {
+                let (total, other);
+                (total, totals) = totals.split_first_chunk_mut()?;
+                (other, others) = others.split_first_chunk()?;
+                Decimal::add_encoded(total, other).then_some(())?;
+            }
+            _ => return None,
+        }
+        let sum = u64::from_le_bytes(*count).saturating_add(u64::from_le_bytes(*other_count));
+        *count = sum.to_le_bytes();
+        Some((totals, others))
+    }
+
     /// Returns the final result.
     pub(super) fn result(self, function: Function) -> Value {
         match (function, self.value) {
@@ -129,10 +159,19 @@ impl GroupTally {
         }
     }
 
+    /// Like [`GroupTally::encode`], for a number that fits in 128 bits.
+    #[inline(always)]
+    pub(super) fn encode_small(count: u64, digits: i128, scale: u16, out: &mut Vec<u8>) {
+        let mut bytes = [1; HEADER_BYTES + size_of::<SmallEncoding>()];
+        bytes[..8].copy_from_slice(&count.to_le_bytes());
+        bytes[HEADER_BYTES..].copy_from_slice(&encode_small(digits, scale));
+        out.extend_from_slice(&bytes);
+    }
+
     /// Decodes a tally from the start of `bytes`, and advances past it.
     #[inline]
     pub(super) fn decode(bytes: &mut &[u8]) -> Option<GroupTally> {
-        let (&[count @ .., tag], rest) = bytes.split_first_chunk::<9>()?;
+        let (&[count @ .., tag], rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
         *bytes = rest;
         let value = match tag {
             0 => Value::None,

@@ -1,7 +1,8 @@
 //! Exact decimal arithmetic, in 128 bits where they suffice.
 
+use core::fmt::NumBuffer;
+use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::fmt;
 
 use num_bigint::{BigInt, BigUint, Sign};
 
@@ -25,6 +26,33 @@ pub(in crate::table) struct Decimal {
 enum Digits {
     Small(i128),
     Big(Box<BigInt>),
+}
+
+/// The size of the digits of a number that fits in 128 bits, and that number as [`Decimal::encode`]
+/// writes it.
+const SMALL_BYTES: u16 = 16;
+pub(in crate::table) type SmallEncoding = [u8; 4 + SMALL_BYTES as usize];
+
+#[inline(always)]
+pub(in crate::table) fn encode_small(digits: i128, scale: u16) -> SmallEncoding {
+    let mut bytes = SmallEncoding::default();
+    bytes[..2].copy_from_slice(&scale.to_le_bytes());
+    bytes[2..4].copy_from_slice(&SMALL_BYTES.to_le_bytes());
+    bytes[4..].copy_from_slice(&digits.to_le_bytes());
+    bytes
+}
+
+/// Multiplies by a power of ten, if the product fits.
+#[inline]
+fn shift(digits: i128, places: u16) -> Option<i128> {
+    if places == 0 { Some(digits) } else { digits.checked_mul(10_i128.checked_pow(places.into())?) }
+}
+
+/// Adds two numbers at the larger of their scales, if the sum fits.
+#[inline(never)]
+fn add_shifted(digits: [i128; 2], scales: [u16; 2]) -> Option<i128> {
+    let [a, b] = [0, 1].map(|at| shift(digits[at], scales[0].max(scales[1]) - scales[at]));
+    a?.checked_add(b?)
 }
 
 fn power_of_ten(exponent: u32) -> BigInt {
@@ -65,12 +93,9 @@ impl Decimal {
     /// Returns the digits at a scale that is at least the number's own, if they fit in 128 bits.
     #[inline]
     fn small_at(&self, scale: u16) -> Option<i128> {
-        match (&self.digits, scale - self.scale) {
-            (Digits::Small(digits), 0) => Some(*digits),
-            (Digits::Small(digits), shift) => {
-                digits.checked_mul(10_i128.checked_pow(shift.into())?)
-            }
-            (Digits::Big(_), _) => None,
+        match &self.digits {
+            Digits::Small(digits) => shift(*digits, scale - self.scale),
+            Digits::Big(_) => None,
         }
     }
 
@@ -90,6 +115,25 @@ impl Decimal {
             Some(sum) => Decimal::new(sum, scale),
             None => Decimal::from_big(self.big_at(scale) + other.big_at(scale), scale),
         }
+    }
+
+    /// Adds an encoded number to another in place. Returns false, and changes nothing, unless both and
+    /// their sum are small.
+    #[inline(always)]
+    pub(in crate::table) fn add_encoded(total: &mut SmallEncoding, other: &SmallEncoding) -> bool {
+        let ([a, b, c, d, digits @ ..], [e, f, g, h, other @ ..]) = (&*total, other);
+        let scales = [[*a, *b], [*e, *f]].map(u16::from_le_bytes);
+        let (digits, other) = (i128::from_le_bytes(*digits), i128::from_le_bytes(*other));
+        if [[*c, *d], [*g, *h]] != [SMALL_BYTES.to_le_bytes(); 2] {
+            return false;
+        }
+        let sum = match scales[0] == scales[1] {
+            true => digits.checked_add(other),
+            false => add_shifted([digits, other], scales),
+        };
+        let Some(sum) = sum else { return false };
+        *total = encode_small(sum, scales[0].max(scales[1]));
+        true
     }
 
     /// Divides by `count`, and rounds half away from zero to [`AVERAGE_DIGITS`].
@@ -118,14 +162,11 @@ impl Decimal {
     /// same size, so that a combiner can update them in place.
     #[inline]
     pub(in crate::table) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.scale.to_le_bytes());
         match &self.digits {
-            Digits::Small(digits) => {
-                out.extend_from_slice(&16_u16.to_le_bytes());
-                out.extend_from_slice(&digits.to_le_bytes());
-            }
+            Digits::Small(digits) => out.extend_from_slice(&encode_small(*digits, self.scale)),
             Digits::Big(digits) => {
                 let bytes = digits.to_signed_bytes_le();
+                out.extend_from_slice(&self.scale.to_le_bytes());
                 out.extend_from_slice(&(bytes.len() as u16).to_le_bytes());
                 out.extend_from_slice(&bytes);
             }
@@ -146,21 +187,36 @@ impl Decimal {
     }
 }
 
-impl fmt::Display for Decimal {
-    /// Omits trailing zeros, so that `1.50` and `1.5` format identically.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Decimal {
+    /// Appends the number without trailing zeros, so that `1.50` and `1.5` look the same.
+    pub(in crate::table) fn write(&self, out: &mut Vec<u8>) {
+        let mut buffer = NumBuffer::new();
         let text = match &self.digits {
-            Digits::Small(digits) => digits.to_string(),
-            Digits::Big(digits) => digits.to_string(),
+            Digits::Small(digits) if let Ok(digits) = i64::try_from(*digits) => {
+                Cow::Borrowed(digits.format_into(&mut buffer))
+            }
+            Digits::Small(digits) => Cow::Owned(digits.to_string()),
+            Digits::Big(digits) => Cow::Owned(digits.to_string()),
         };
         let (sign, digits) = text.split_at(usize::from(text.starts_with('-')));
-        let scale = usize::from(self.scale);
-        let padded = format!("{digits:0>width$}", width = scale + 1);
-        let (integer, fraction) = padded.split_at(padded.len() - scale);
-        match fraction.trim_end_matches('0') {
-            "" => write!(f, "{sign}{integer}"),
-            fraction => write!(f, "{sign}{integer}.{fraction}"),
+        let (integer, fraction) = digits.split_at(digits.len().saturating_sub(self.scale.into()));
+        out.extend_from_slice(sign.as_bytes());
+        out.extend_from_slice(if integer.is_empty() { b"0" } else { integer.as_bytes() });
+        let significant = fraction.trim_end_matches('0');
+        if !significant.is_empty() {
+            out.push(b'.');
+            out.extend(std::iter::repeat_n(b'0', usize::from(self.scale) - fraction.len()));
+            out.extend_from_slice(significant.as_bytes());
         }
+    }
+}
+
+#[cfg(test)]
+impl std::fmt::Display for Decimal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut text = Vec::new();
+        self.write(&mut text);
+        f.write_str(&String::from_utf8_lossy(&text))
     }
 }
 
@@ -245,6 +301,19 @@ mod tests {
             let sum = Decimal::decode(&mut &bytes[..]).unwrap();
             prop_assert_eq!(sum.cmp(&a), b.cmp(&Decimal::new(0, 0)));
             prop_assert_eq!(sum.add(&minus_b).to_string(), a.to_string());
+        }
+
+        #[test]
+        fn addition_in_place_is_exact(
+            digits in [any::<i128>(), any::<i128>()], bits in [0..128, 0..128], scales in [0..24_u16, 0..24_u16],
+        ) {
+            let [a, b] = [0, 1].map(|at| (digits[at] >> bits[at], scales[at]));
+            let (mut total, scale) = (encode_small(a.0, a.1), a.1.max(b.1));
+            let is_added = Decimal::add_encoded(&mut total, &encode_small(b.0, b.1));
+            let [a, b] = [a, b].map(|(digits, own)| Decimal::new(digits, own).big_at(scale));
+            prop_assert!(is_added || a.bits().max(b.bits()) > 126);
+            let total = Decimal::decode(&mut &total[..]).unwrap().big_at(scale);
+            prop_assert_eq!(total, if is_added { a + b } else { a });
         }
     }
 }

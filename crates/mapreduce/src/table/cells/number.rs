@@ -4,6 +4,8 @@
 //! Most numbers reveal whether the decimal separator is a point or a comma, but some, such as
 //! `1.234`, are ambiguous. [`parse_number`] returns both interpretations of those.
 
+use wide::u8x32;
+
 use super::decimal::{DIGITS_MAX, Decimal};
 use crate::table::options::DecimalMark;
 
@@ -36,33 +38,88 @@ pub(in crate::table) fn separator_in(cell: &[u8]) -> DecimalMark {
     if cell.contains(&b',') { DecimalMark::Comma } else { DecimalMark::Point }
 }
 
-/// Parses the common case quickly: digits with at most one decimal point.
-#[inline]
+/// The powers of ten up to the largest scale of a [`PlainNumber`].
+pub(in crate::table) const POWERS_OF_TEN: [i64; I64_DIGITS + 1] = {
+    let (mut powers, mut exponent) = ([1; I64_DIGITS + 1], 1);
+    while exponent <= I64_DIGITS {
+        powers[exponent] = 10 * powers[exponent - 1];
+        exponent += 1;
+    }
+    powers
+};
+
+/// The common case: up to 18 digits, with at most a minus sign and a decimal separator.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::table) struct PlainNumber {
+    pub(in crate::table) digits: i64,
+    /// The number of digits after the separator.
+    pub(in crate::table) scale: u16,
+    /// The number of digits before it, or 0 if they start with a zero.
+    leading: usize,
+}
+
+impl PlainNumber {
+    /// Parses the first `length` bytes of `window`, without a branch on each digit.
+    #[inline(always)]
+    pub(in crate::table) fn parse_within(
+        window: &[u8; 32],
+        length: usize,
+        separator: u8,
+    ) -> Option<PlainNumber> {
+        let sign = usize::from(window[0] == b'-');
+        let length = length.checked_sub(sign).filter(|length| *length <= I64_DIGITS + 1)?;
+        let others = (u8x32::from_array(*window) - u8x32::splat(b'0')).simd_gt(u8x32::splat(9));
+        // The end of the cell stops the search too.
+        let stops = others.to_bitmask() >> sign | u32::MAX << length;
+        let integer = stops.trailing_zeros() as usize;
+        let count = length - usize::from(integer < length);
+        let is_valid = integer == length
+            || window[(sign + integer) % 32] == separator
+                && integer < count
+                && (stops & (stops - 1)).trailing_zeros() as usize == length;
+        if !is_valid || !(1..=I64_DIGITS).contains(&count) {
+            return None;
+        }
+        let word =
+            |at: usize| window.get(sign + at..)?.first_chunk().copied().map(u64::from_le_bytes);
+        let (mut digits, mut done) = (0, 0);
+        while done < count {
+            // The digits after the separator move up by a byte.
+            let moved = u64::MAX.unbounded_shl(8 * integer.saturating_sub(done) as u32);
+            let (bytes, taken) =
+                (word(done)? & !moved | word(done + 1)? & moved, (count - done).min(8));
+            digits = digits * POWERS_OF_TEN[taken] + eight_digits(bytes << (8 * (8 - taken)));
+            done += 8;
+        }
+        let leading = if window[sign] == b'0' { 0 } else { integer };
+        let digits = if sign == 1 { -digits } else { digits };
+        Some(PlainNumber { digits, scale: (count - integer) as u16, leading })
+    }
+
+    /// Returns whether its separator could also separate thousands.
+    #[inline]
+    pub(in crate::table) fn is_ambiguous(self) -> bool {
+        self.scale == 3 && (1..=3).contains(&self.leading)
+    }
+}
+
+/// Returns the number that eight digits form, the first in the lowest byte. A zero byte is a 0.
+#[inline(always)]
+fn eight_digits(bytes: u64) -> i64 {
+    let pairs = (bytes & 0x0f0f_0f0f_0f0f_0f0f).wrapping_mul(10 << 8 | 1) >> 8;
+    let fours = (pairs & 0x00ff_00ff_00ff_00ff).wrapping_mul(100 << 16 | 1) >> 16;
+    ((fours & 0x0000_ffff_0000_ffff).wrapping_mul(10_000 << 32 | 1) >> 32).cast_signed()
+}
+
 fn parse_plain(cell: &[u8]) -> Option<Number> {
-    let (sign, digits) = match cell {
-        [b'-', digits @ ..] => (-1, digits),
-        digits => (1, digits),
-    };
-    if digits.is_empty() || digits.len() > I64_DIGITS {
-        return None;
-    }
-    let (mut sum, mut point) = (0_i64, None);
-    for (index, byte) in digits.iter().enumerate() {
-        match byte {
-            b'0'..=b'9' => sum = sum * 10 + i64::from(byte - b'0'),
-            b'.' if point.is_none() => point = Some(index),
-            _ => return None,
-        }
-    }
-    let at_scale = |scale: usize| Decimal::new(i128::from(sign * sum), scale as u16);
-    let Some(index) = point else { return Some(Number::Certain(at_scale(0), None)) };
-    match digits.len() - index - 1 {
-        0 => None,
-        3 if (1..=3).contains(&index) && !digits.starts_with(b"0") => {
-            Some(Number::Ambiguous(at_scale(3), at_scale(0)))
-        }
-        scale => Some(Number::Certain(at_scale(scale), Some(DecimalMark::Point))),
-    }
+    let mut window = [0; 32];
+    window.get_mut(..cell.len())?.copy_from_slice(cell);
+    let number = PlainNumber::parse_within(&window, cell.len(), b'.')?;
+    let at_scale = |scale| Decimal::new(number.digits.into(), scale);
+    Some(match number.scale {
+        _ if number.is_ambiguous() => Number::Ambiguous(at_scale(3), at_scale(0)),
+        scale => Number::Certain(at_scale(scale), (scale > 0).then_some(DecimalMark::Point)),
+    })
 }
 
 /// Parses all other number formats.
@@ -143,7 +200,23 @@ fn rejection_reason(text: &str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn plain_numbers_match_the_general_parser(cell in "-?0?[0-9]{0,20}[.]?[0-9]{0,4}[-./:]?[0-9]{0,12}|-?[0-9]{0,4}[.]?[0-9]{0,4}") {
+            let digits = cell.strip_prefix('-').unwrap_or(&cell).replacen('.', "", 1);
+            let is_plain = (1..=I64_DIGITS).contains(&digits.len())
+                && digits.bytes().all(|byte| byte.is_ascii_digit())
+                && !cell.ends_with('.');
+            let expected = parse_formatted(cell.as_bytes()).ok().filter(|_| is_plain);
+            // The general parser sees that `0.000` or `-0` have one value.
+            let is_zero = digits.bytes().all(|byte| byte == b'0');
+            prop_assert!(is_zero || parse_plain(cell.as_bytes()) == expected, "{cell}");
+        }
+    }
 
     #[test]
     fn parses_localized_numbers() {
