@@ -1,6 +1,6 @@
 //! Incremental parsing of a part into validated data rows.
 
-use memchr::{memchr, memchr2};
+use memchr::{memchr, memchr2, memmem};
 use serde::{Deserialize, Serialize};
 
 use super::bad_rows::BadRow;
@@ -18,6 +18,9 @@ use super::validation::{DataFilter, RowKind, classify, joins_rows};
 use super::{COUNTER_GROUP, NOT_UTF8, find_non_text};
 use crate::api::counters::Counters;
 use crate::error::UserError;
+
+/// The byte-order mark. Concatenated files have one at the start of each.
+const BOM: &[u8] = b"\xef\xbb\xbf";
 
 const UNTERMINATED: &str = "unterminated quoted cell\nhint: pass --no-quotes if quotes are \
                             literal, or --escape backslash if they are escaped as \\\"";
@@ -167,16 +170,19 @@ impl PartParser {
             RowShape::Json => true,
             RowShape::Empty | RowShape::Archive => return Ok(()),
         };
+        let has_marks = !self.rows.layout.is_job_output() && memmem::find(rest, BOM).is_some();
         while let Some(&first) = rest.first() {
             let mut read = 0;
             if is_json {
                 read = self.feed_json(rest, on_row)?;
+            } else if self.copier.text.is_empty() && has_marks && rest.starts_with(BOM) {
+                read = BOM.len();
             } else if self.copier.text.is_empty() && self.rows.comment_prefix() == Some(first) {
                 self.rows.count("comment lines skipped");
                 self.rows.lines += 1;
                 read = line_end(rest).1;
             } else if self.copier.text.is_empty() {
-                read = self.feed_scanned(rest, on_row)?;
+                read = self.feed_scanned(rest, has_marks, on_row)?;
             }
             if read == 0 {
                 read = self.copier.feed(rest, &mut self.rows, on_row)?;
@@ -186,8 +192,14 @@ impl PartParser {
         Ok(())
     }
 
-    /// Parses the rows that one search finds, and returns the number of bytes consumed.
-    fn feed_scanned(&mut self, bytes: &[u8], on_row: &mut dyn OnRow) -> Result<usize, UserError> {
+    /// Parses the rows that one search finds, and returns the number of bytes consumed. It stops
+    /// before a row that starts with a byte-order mark, if the text `has_marks`.
+    fn feed_scanned(
+        &mut self,
+        bytes: &[u8],
+        has_marks: bool,
+        on_row: &mut dyn OnRow,
+    ) -> Result<usize, UserError> {
         let Self { scanner, dialect, copier, columns, rows, .. } = self;
         let (mut found, prefix) = (scanner.find_rows(bytes, *dialect), rows.comment_prefix());
         let is_comment = |found: &FoundRows<'_>, row| {
@@ -195,6 +207,10 @@ impl PartParser {
         };
         // The quotes of a comment enclose nothing, so it may be shorter than it seems.
         if let Some(row) = each_row(found.escaped).find(|row| is_comment(&found, *row)) {
+            found.truncate(row);
+        }
+        let has_mark = |row: &usize| found.source(*row).starts_with(BOM);
+        if has_marks && let Some(row) = each_row(found.all()).find(has_mark) {
             found.truncate(row);
         }
         let mut left = found.all();
@@ -249,8 +265,9 @@ impl PartParser {
         while count < ROWS_MAX && read < bytes.len() {
             let rest = &bytes[read..];
             let line = &rest[..memchr(b'\n', rest).map_or(rest.len(), |at| at + 1)];
-            let start = read + line.len() - line.trim_ascii_start().len();
-            lines[count] = Span { start, length: line.trim_ascii().len() };
+            let object = line.strip_prefix(BOM).unwrap_or(line).trim_ascii_start();
+            let start = read + line.len() - object.len();
+            lines[count] = Span { start, length: object.trim_ascii_end().len() };
             (count, read) = (count + 1, read + line.len());
         }
         let mut left = first_rows(count);

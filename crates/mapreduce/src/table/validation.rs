@@ -52,7 +52,7 @@ const WHITESPACE: &str =
 /// A quick test that a row of the right width is data, from the ends of its first cell. It passes no
 /// row that [`classify`] would not, and no comment.
 pub(super) struct DataFilter {
-    /// Whether a byte may start whitespace, a byte-order mark or a comment.
+    /// Whether a byte may start whitespace or a comment.
     is_suspect_first: [bool; 256],
     /// Whether a byte may end whitespace, or is a label's colon.
     is_suspect_last: [bool; 256],
@@ -78,7 +78,7 @@ impl DataFilter {
             is_suspect_last[usize::from(bytes[bytes.len() - 1])] = true;
         }
         let prefix = if let Comments::Prefix(prefix) = comments { prefix } else { b'#' };
-        for byte in [b'#', prefix, 0xef] {
+        for byte in [b'#', prefix] {
             is_suspect_first[usize::from(byte)] = true;
         }
         is_suspect_last[usize::from(b':')] = true;
@@ -205,13 +205,12 @@ pub(super) fn joins_rows(source: &[u8], cells: &Cells, options: &ReadOptions) ->
 }
 
 fn is_name(cell: &[u8], name: &str) -> bool {
-    cell.strip_prefix(b"\xef\xbb\xbf").unwrap_or(cell).eq_ignore_ascii_case(name.as_bytes())
+    cell.eq_ignore_ascii_case(name.as_bytes())
 }
 
 #[inline]
 fn may_be_header(first: &[u8], header: &[String]) -> bool {
-    first.starts_with(b"\xef")
-        || header.iter().any(|name| first.eq_ignore_ascii_case(name.as_bytes()))
+    header.iter().any(|name| is_name(first, name))
 }
 
 /// Returns whether the row repeats the header, as in concatenated files.
@@ -281,8 +280,7 @@ mod tests {
         let header = vec!["Name".to_owned(), "5".to_owned()];
         let cells = Cells { width: 2, header, has_comments: true, ..Cells::default() };
         let filter = DataFilter::new(&cells, Comments::Detect);
-        let others =
-            ["name", "5", "\u{feff}Name", "# a", "South Total", "Total 5", "", "ship", "12"];
+        let others = ["name", "5", "# a", "South Total", "Total 5", "", "ship", "12"];
         let spaces = ('\0'..='\u{3000}').filter(|it| it.is_whitespace() && !"\r\n".contains(*it));
         let padded = spaces.flat_map(|space| {
             [format!("{space}{{}},5"), format!("{{}}{space},Name"), format!("{{}}{space},5")]

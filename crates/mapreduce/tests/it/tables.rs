@@ -87,6 +87,27 @@ fn utf16(text: &str) -> Vec<u8> {
 }
 
 #[test]
+fn concatenated_files_lose_their_byte_order_marks() {
+    let count = Query { function: Function::Count, of: None, ..sum() };
+    let (mut bare, by_position) =
+        (ReadOptions::default(), Query { by: vec!["1".into()], ..count.clone() });
+    bare.basic.has_no_header = true;
+    for (file, options, query) in [
+        ("city,note\nOslo,a\n", &ReadOptions::default(), &count),
+        ("\"city\",\"note\"\r\n\"Oslo\",\"a\"\"b\"\r\n", &ReadOptions::default(), &count),
+        ("{\"city\":\"Oslo\"}\n", &ReadOptions::default(), &count),
+        ("Oslo,a\n", &bare, &by_position),
+        ("\"Oslo\",\"a\nb\"\n", &bare, &by_position),
+    ] {
+        let text = format!("\u{feff}{file}").repeat(70);
+        for split_bytes in [1 << 20, 100] {
+            let actual = run_query_with(options, query, &[text.as_bytes()], split_bytes);
+            assert_eq!(actual.as_deref(), Ok("Oslo,70\n"), "{file}, parts of {split_bytes}");
+        }
+    }
+}
+
+#[test]
 fn result_is_independent_of_export_format() {
     // With a different separator, the quoted comma no longer needs its quotes.
     let cells =
