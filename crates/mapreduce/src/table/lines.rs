@@ -1,5 +1,7 @@
 //! Conversion of table rows to lines for streaming mappers.
 
+use std::borrow::Cow;
+
 use serde::{Deserialize, Serialize};
 
 use super::layout::Layout;
@@ -159,6 +161,11 @@ fn table_part(part: &Part, batch: &Batch<'_>, row_bytes_max: usize) -> TablePart
     }
 }
 
+fn write_json_string(text: &str, out: &mut Vec<u8>) {
+    // Writing to a `Vec` cannot fail.
+    let _ = serde_json::to_writer(out, text);
+}
+
 /// Writes a row as a line.
 fn write_row(row: &TableRow<'_>, is_json: bool, out: &mut Vec<u8>) -> Result<(), UserError> {
     if let (Values::Object { line, .. }, true) = (&row.values, is_json) {
@@ -178,10 +185,10 @@ fn write_row(row: &TableRow<'_>, is_json: bool, out: &mut Vec<u8>) -> Result<(),
         if is_json {
             out.push(if column == 0 { b'{' } else { b',' });
             let name = names.get(column).filter(|name| !name.is_empty());
-            let name = name.map_or_else(|| (column + 1).to_string(), String::clone);
-            out.extend_from_slice(serde_json::Value::from(name).to_string().as_bytes());
+            let name = name.map_or_else(|| Cow::Owned((column + 1).to_string()), Cow::from);
+            write_json_string(&name, out);
             out.push(b':');
-            out.extend_from_slice(serde_json::Value::from(&*text).to_string().as_bytes());
+            write_json_string(&text, out);
             continue;
         }
         if column > 0 {
