@@ -163,7 +163,8 @@ struct RunArgs {
     /// Memory budget per worker. A line may take up to a quarter of it.
     #[arg(long, default_value = worker_memory(), value_parser = parse_size)]
     memory: u64,
-    /// Size of an input split.
+    /// Size of an input split. Without --coordinator, aggregates take up to four times the default, if
+    /// that leaves no worker idle.
     #[arg(long, default_value = "64MiB", value_parser = parse_size)]
     split_size: u64,
     /// The literal text that grep searches for.

@@ -175,6 +175,7 @@ fn prepare(args: &RunArgs) -> Result<JobPlan> {
     args.front_end.as_ref().map_or(Ok(()), |job| job.check(&files))?;
     let mut tasks = match lines_per_task {
         Some(lines) => plan_lines(&files, lines)?,
+        None if query.is_some() => plan(&files, tables::split_bytes(args, &files)),
         None => plan(&files, args.split_size),
     };
     let application = match query {

@@ -9,6 +9,7 @@ use kontiki_mapreduce::table::{
     ReadOptions, RowFormat, TableOptions, Tables, ValueType,
 };
 
+use super::plan::worker_count;
 use super::{App, RunArgs};
 
 /// The number of layouts that are described before a job.
@@ -230,6 +231,18 @@ fn plan_with_columns<T>(
     Ok(plan(columns).or_else(|error| {
         if is_split { plan(lists.to_vec()).map_err(|_| error) } else { Err(error) }
     })?)
+}
+
+/// Returns the split size of an aggregation. Each map task builds, sorts and writes its own groups, so
+/// a local job takes as few as keep its workers equally busy.
+pub(super) fn split_bytes(args: &RunArgs, files: &[InputFile]) -> u64 {
+    if args.coordinator.is_some() || !args.given.positions("split_size").is_empty() {
+        return args.split_size;
+    }
+    let share =
+        files.iter().map(|file| file.bytes).sum::<u64>().div_ceil(worker_count(args).into());
+    let waves = share.div_ceil(4 * args.split_size).max(1);
+    share.div_ceil(waves).max(args.split_size)
 }
 
 /// Inspects the files, and plans the job for an aggregation.
