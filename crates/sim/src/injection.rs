@@ -19,7 +19,7 @@ pub use kontiki_types::injection::InjectedBug;
 use crate::invariants::{Checked, Violation};
 use crate::labs::Lab;
 use crate::mapreduce_cluster;
-use crate::scenarios::{BlockedClients, SharedReads, Upgrade, contention};
+use crate::scenarios::{BlockedClients, SharedExpiry, SharedReads, Upgrade, contention};
 use crate::swarm::{self, SwarmConfig};
 use crate::{operations, oracle};
 
@@ -78,7 +78,8 @@ impl Scenario {
             PairReordered => Self::named("request-chains", chains::keeps_its_order),
             DigestIgnored => Self::named("mr-random", mapreduce_cluster::random),
             ForgottenJobDeleted => Self::named("mr-short-jobs", mapreduce_cluster::short_jobs),
-            LateRevocation | VoteOutlivesExpiry => Self::named("oracle", oracle::run_for(bug)),
+            LateRevocation => Self::named("oracle", oracle::run_for(bug)),
+            VoteOutlivesExpiry => Self::named("shared-expiry", |seed| SharedExpiry.run(seed)),
             _ if bug.affects_batching() => Self::named("contention", contention::run),
             ReadJoinsSentRound | SecondPhaseEarly | RoundPassesLocks => {
                 Self::named("shared-reads", |seed| SharedReads.run(seed))

@@ -193,7 +193,6 @@ pub fn run_for(bug: InjectedBug) -> fn(u64) -> Checked {
         TransferDropsExpiry | LockedKeyExpires | ResolveAtLogTime => {
             |seed| run_with(seed, &[Expiry])
         }
-        VoteOutlivesExpiry => |seed| run_with(seed, &[Expiry, Pipelines, ClockSkew]),
         HistoryUnshipped => |seed| {
             run(seed, &OracleConfig { is_spread: true, ..OracleConfig::new(3, []) }).map(drop)
         },

@@ -8,6 +8,7 @@ mod load;
 mod power_loss;
 mod random_faults;
 mod registers;
+mod shared_expiry;
 mod shared_reads;
 mod upgrade;
 
@@ -18,5 +19,6 @@ pub use load::{LOST, Load};
 pub use power_loss::{DataLoss, PowerLoss, PowerLossStats};
 pub use random_faults::RandomFaults;
 pub use registers::Registers;
+pub use shared_expiry::SharedExpiry;
 pub use shared_reads::SharedReads;
 pub use upgrade::{PREVIOUS_VERSION, Upgrade};

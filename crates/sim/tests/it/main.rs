@@ -15,6 +15,7 @@ mod maxmemory;
 mod membership;
 mod oracle;
 mod power_loss;
+mod shared_expiry;
 mod shared_reads;
 mod slow_leader;
 mod store;
