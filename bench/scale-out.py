@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The capacity of four and nine nodes relative to three, estimated on one machine. Linux only.
+"""The capacity of more nodes relative to three, estimated on one machine. Linux only.
 
 On separate hosts, the busiest node limits a store. So the figure is that node's CPU time, less its
 idle use, divided by the requests of all nodes. Each size has three replicas, and the groups of
@@ -20,7 +20,7 @@ from runner.client import Client
 from runner.load import redis_benchmark
 from runner.systems import Kontiki, cpu_seconds
 
-SIZES = (3, 4, 9)
+SIZES = (3, 4, 5, 9)
 REPLICAS = 3
 IDLE_SECONDS = 3
 FEW_KEYS = 2_000

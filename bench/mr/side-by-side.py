@@ -2,7 +2,7 @@
 """`kontiki mr run`, with processes and with threads, and programs written for one task each, in one
 run, interleaved.
 
-Generates the input (lines sampled from books, 100-byte records, a CSV table and a list of keys),
+Generates the input (lines sampled from books, 100-byte records and a list of keys),
 then runs each task on each system in interleaved rounds and reports the median. Times cover whole
 processes, including startup. The input is in the page cache, and all outputs are compared byte for
 byte. Writes bench/results/mr.json and prints the table.
@@ -14,7 +14,6 @@ DuckDB and Spark are measured where their Python packages are installed (`--pyth
 import argparse
 import hashlib
 import os
-import random
 import shutil
 import statistics
 import subprocess
@@ -40,17 +39,6 @@ rows = query.execute(
     "auto_detect=false)) group by word", [files]).fetchall()
 with open(output, "w") as out:
     out.writelines(sorted(f"{word} {count}\n" for word, count in rows))
-"""
-
-DUCKDB_SUM = r"""
-import duckdb, sys
-output, *files = sys.argv[1:]
-query = duckdb.connect()
-query.execute("set threads = 2")
-rows = query.execute("select city, sum(amount) from read_csv(?, types={'amount': 'decimal(18,2)'}) "
-                     "group by city", [files]).fetchall()
-with open(output, "w") as out:
-    out.writelines(f"{city},{total.normalize():f}\n" for city, total in rows)
 """
 
 SPARK = r"""
@@ -83,18 +71,6 @@ def usage_of(command):
     return {"seconds": float(seconds), "cpu_seconds": float(cpu), "peak_mib": float(peak) / 1024}
 
 
-def write_table(path: Path, size: int) -> None:
-    """Writes about `size` bytes of sales in 1,000 cities, by repeating a block of rows."""
-    rng = random.Random(1)
-    block = "".join(
-        f"{row},2026-{rng.randint(1, 12):02}-{rng.randint(1, 28):02},city {rng.randrange(1000)},"
-        f"product {rng.randrange(50_000)},{rng.randint(1, 20)},{rng.randrange(100_000) / 100:.2f}\n"
-        for row in range(200_000)).encode()
-    with open(path, "wb") as file:
-        file.write(b"id,date,city,product,quantity,amount\n")
-        file.writelines([block] * max(size // len(block), 1))
-
-
 def write_keys(path: Path, count: int) -> None:
     """Writes `count` distinct words with a common prefix, in a scattered order."""
     letters = bytes.maketrans(b"0123456789", b"abcdefghij")
@@ -116,8 +92,6 @@ def threads(arguments, task, files, output):
                "--input", *files]
     if task == "grep":
         command += ["--pattern", arguments.pattern]
-    if task == "sum":
-        command += ["--by", "city", "--of", "amount"]
     if task == "sort":
         command += ["--memory", "64MiB"]
     return command
@@ -141,13 +115,12 @@ def systems(arguments: argparse.Namespace, cell: str) -> dict[str, Callable[...,
     if cell == "keys":
         return {"threads": threads,
                 "small-memory": lambda *given: [*threads(*given), "--memory", "32MiB"]}
-    found: dict[str, Callable[..., list[object]]] = {"kontiki": kontiki, "threads": threads}
-    if cell != "sum":
-        found["yardstick"] = yardstick
+    found: dict[str, Callable[..., list[object]]] = {"kontiki": kontiki, "threads": threads,
+                                                     "yardstick": yardstick}
     if cell == "wc" and "avx512bw" in Path("/proc/cpuinfo").read_text():
         found["avx512"] = lambda _, __, files, output: [
             arguments.yardstick, "wc-avx512", output, *files]
-    scripts = {"wc": [("duckdb", DUCKDB), ("spark", SPARK)], "sum": [("duckdb", DUCKDB_SUM)]}
+    scripts = {"wc": [("duckdb", DUCKDB), ("spark", SPARK)]}
     for name, code in scripts.get(cell, []) if arguments.python else []:
         module = {"spark": "pyspark"}.get(name, name)
         if subprocess.run([arguments.python, "-c", f"import {module}"],
@@ -200,7 +173,7 @@ def main():
     parser.add_argument("--text", default="1GiB", help="size of the text")
     parser.add_argument("--records", type=int, default=10_000_000, help="records to sort")
     parser.add_argument("--pattern", default="Abolitionist")
-    parser.add_argument("--tasks", default="wc,indexer,grep,sort,sum,keys,small")
+    parser.add_argument("--tasks", default="wc,indexer,grep,sort,keys,small")
     parser.add_argument("--python", default=os.environ.get("KONTIKI_BENCH_PYTHON"),
                         help="a Python that has DuckDB or Spark")
     parser.add_argument("--directory", "--dir",
@@ -230,16 +203,13 @@ def main():
     if not records.is_dir():
         size = str(arguments.records * 100)
         runner.output(*generate, "sort", "--size", size, "--output", records, timeout=None)
-    table, keys = folder / "sales.csv", folder / "keys.txt"
-    if not table.exists():
-        write_table(table, sum(part.stat().st_size for part in text.iterdir()))
+    keys = folder / "keys.txt"
     if not keys.exists():
         write_keys(keys, arguments.records)
-    inputs = {"sort": [str(records / "part-0")], "sum": [str(table)], "keys": [str(keys)],
-              "small": books}
+    inputs = {"sort": [str(records / "part-0")], "keys": [str(keys)], "small": books}
     large = [str(text / f"part-{number}") for number in range(8)]
     # Warm the page cache.
-    for path in [*large, *inputs["sort"], table, keys]:
+    for path in [*large, *inputs["sort"], keys]:
         with open(path, "rb") as file:
             while file.read(1 << 24):
                 pass

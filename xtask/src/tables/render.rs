@@ -236,8 +236,8 @@ fn format_servers(results: &Value) -> String {
 /// Renders the busiest node's CPU time on three, four and nine nodes, and the ratios to three.
 fn scale_out(results: &Value) -> String {
     let mut out = String::from(
-        "| µs at the busiest node | 3 nodes | 4 nodes | 9 nodes | estimated capacity, 4 to 3 | 9 to 3 |\n\
-         |---|---:|---:|---:|---:|---:|\n",
+        "| µs at the busiest node | 3 nodes | 4 nodes | 5 nodes | 9 nodes | estimated capacity, 4 to 3 | 5 to 3 | 9 to 3 |\n\
+         |---|---:|---:|---:|---:|---:|---:|---:|\n",
     );
     for (workload, label) in [
         ("set", "plain clients, `SET`"),
@@ -253,20 +253,19 @@ fn scale_out(results: &Value) -> String {
     ] {
         let cell =
             |section: &str, nodes: &str| format_number(&results[section][nodes][workload], 1.0, 2);
-        let micros = ["3", "4", "9"].map(|nodes| cell("micros", nodes)).join(" | ");
-        let capacity = ["4", "9"].map(|nodes| cell("capacity", nodes)).join(" | ");
+        let micros = ["3", "4", "5", "9"].map(|nodes| cell("micros", nodes)).join(" | ");
+        let capacity = ["4", "5", "9"].map(|nodes| cell("capacity", nodes)).join(" | ");
         let _ = writeln!(out, "| {label} | {micros} | {capacity} |");
     }
     out + "\n`python3 bench/scale-out.py`: " + &format_servers(results)
 }
 
 /// Labels for the tasks of the MapReduce benchmark.
-const TASKS: [(&str, &str); 7] = [
+const TASKS: [(&str, &str); 6] = [
     ("wc", "word count"),
     ("indexer", "inverted index"),
     ("grep", "lines with a word"),
     ("sort", "sort of 100-byte records, 64 MiB a worker"),
-    ("sum", "`sum --by` of a CSV file"),
     ("keys", "word count of distinct words"),
     ("small", "word count of 3.3 MB"),
 ];
@@ -305,7 +304,7 @@ fn map_reduce(results: &Value) -> String {
     let _ = writeln!(
         out,
         "\n`python3 bench/mr/side-by-side.py`: medians of {} interleaved rounds, whole processes, input in \
-         the page cache; {} of text or CSV, {} records or distinct words; {}, {} cores, Linux {}; {}; commit {}.",
+         the page cache; {} of text, {} records or distinct words; {}, {} cores, Linux {}; {}; commit {}.",
         setting["rounds"],
         text(&setting["text"]),
         format_number(&setting["records"], 1.0, 0),
@@ -369,7 +368,7 @@ mod tests {
         let row = "| word count | – | – | 1.23 (10) |  |";
         assert!(table.contains(row), "{table}");
         assert!(!table.contains("Spark"));
-        assert!(table.contains("1GiB of text or CSV, 10,000,000 records"), "{table}");
+        assert!(table.contains("1GiB of text, 10,000,000 records"), "{table}");
     }
 
     #[test]
