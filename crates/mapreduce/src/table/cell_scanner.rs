@@ -1,116 +1,18 @@
-//! The search for the cells of many rows at once, with bitmasks of 64 bytes.
+//! The search for the cells of many rows at once, from the [structure](super::structure) of their text.
 //!
-//! The parity of the quotes before a byte tells whether it is in a quoted cell. That holds only while
-//! each quote opens a cell, closes one, or is doubled. The search stops at any other quote, and leaves
-//! its row to a [`RowReader`](super::csv::RowReader).
-
-use wide::u8x64;
+//! It stops at an irregular quote, and leaves that row to a [`RowReader`](super::csv::RowReader).
 
 use super::columns::{Column, ROWS_MAX, Span, each_row, filter_rows, first_rows};
 use super::csv::{Row, RowForm};
 use super::layout::Cells;
 use super::location::after_line_ending;
-use super::options::Escape;
+use super::structure::{
+    BLOCK_BYTES, Block, Carry, Dialect, Structure, before_first, find_portably,
+};
 use super::validation::DataFilter;
-
-const BLOCK_BYTES: usize = 64;
 
 /// The number of cells after which a search pauses, so that their offsets stay in the cache.
 const CELLS_MAX: usize = 2048;
-
-type Block = [u8; BLOCK_BYTES];
-
-/// Returns the positions of `byte`.
-#[inline(always)]
-fn find_portably(block: &Block, byte: u8) -> u64 {
-    u8x64::from_array(*block).simd_eq(u8x64::splat(byte)).to_bitmask()
-}
-
-/// Moves a mask on by one byte. `carry` takes its last bit to the next block.
-#[inline(always)]
-fn after(mask: u64, carry: &mut u64) -> u64 {
-    mask << 1 | std::mem::replace(carry, mask >> 63)
-}
-
-/// Returns the positions below the lowest one of `mask`, or all if it is empty.
-#[inline(always)]
-fn before_first(mask: u64) -> u64 {
-    mask.wrapping_sub(1) & !mask
-}
-
-/// The masks of one block.
-struct Structure {
-    /// The separators and line endings that end a cell.
-    cell_ends: u64,
-    row_ends: u64,
-    /// The doubled quotes, and the line breaks in quoted cells.
-    escapes: u64,
-    /// Whether the block has a quote or backslash that breaks the parity. The masks end before it.
-    is_irregular: bool,
-}
-
-/// The syntax of a table.
-#[derive(Clone, Copy)]
-pub(super) struct Dialect {
-    pub(super) separator: u8,
-    pub(super) has_quotes: bool,
-    pub(super) escape: Escape,
-}
-
-/// What a block needs to know of the last byte before it.
-#[derive(Default)]
-struct Carry {
-    /// All ones if it is in a quoted cell.
-    quoted: u64,
-    is_text: u64,
-    closing: u64,
-    carriage_return: u64,
-}
-
-impl Dialect {
-    #[inline(always)]
-    fn structure(self, find: impl Fn(u8) -> u64, carry: &mut Carry) -> Structure {
-        let (feeds, returns) = (find(b'\n'), find(b'\r'));
-        let breaks = feeds | returns;
-        let delimiters = breaks | find(self.separator);
-        let quotes = if self.has_quotes { find(b'"') } else { 0 };
-        let backslashes = if self.escape == Escape::Backslash { find(b'\\') } else { 0 };
-        let parity = [1, 2, 4, 8, 16, 32].iter().fold(quotes, |sum, shift| sum ^ sum << shift);
-        // It includes the opening quote, but not the closing one.
-        let quoted = parity ^ carry.quoted;
-        carry.quoted = (quoted.cast_signed() >> 63).cast_unsigned();
-        let (opening, after_closing) =
-            (quotes & quoted, after(quotes & !quoted, &mut carry.closing));
-        let irregular = opening & after(!delimiters, &mut carry.is_text) & !after_closing
-            | after_closing & !(delimiters | quotes)
-            | backslashes & quoted;
-        let regular = before_first(irregular);
-        let outside = regular & !quoted & !(feeds & after(returns, &mut carry.carriage_return));
-        Structure {
-            cell_ends: delimiters & outside,
-            row_ends: breaks & outside,
-            escapes: (opening & after_closing | breaks & quoted) & regular,
-            is_irregular: irregular != 0,
-        }
-    }
-
-    /// Skips whole blocks from the start of `text`, which is outside quotes and starts a cell, until
-    /// one is irregular. Returns the last offset that is again like that.
-    pub(super) fn skip_cells(self, text: &[u8]) -> usize {
-        let (mut carry, mut skipped) = (Carry::default(), 0);
-        for (index, block) in text.as_chunks::<BLOCK_BYTES>().0.iter().enumerate() {
-            let Structure { cell_ends, is_irregular, .. } =
-                self.structure(|byte| find_portably(block, byte), &mut carry);
-            if let Some(last) = cell_ends.checked_ilog2() {
-                skipped = index * BLOCK_BYTES + last as usize + 1;
-            }
-            if is_irregular {
-                break;
-            }
-        }
-        skipped
-    }
-}
 
 /// Writes `value` of `mask`, of `mask` without its lowest bit, and so on while bits remain.
 ///
@@ -329,6 +231,7 @@ mod tests {
 
     use super::*;
     use crate::table::csv::RowReader;
+    use crate::table::options::Escape;
     use crate::table::quotes::QuoteTracker;
 
     const REGULAR: [&str; 12] = [

@@ -34,6 +34,7 @@ mod reader;
 mod rows;
 mod schema;
 mod splits;
+mod structure;
 mod tables;
 mod validation;
 

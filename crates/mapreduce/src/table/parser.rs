@@ -4,7 +4,7 @@ use memchr::{memchr, memchr2, memmem};
 use serde::{Deserialize, Serialize};
 
 use super::bad_rows::BadRow;
-use super::cell_scanner::{CellScanner, Dialect, FoundRows};
+use super::cell_scanner::{CellScanner, FoundRows};
 use super::columns::{Column, ColumnBatch, ROWS_MAX, Span, each_row, filter_rows, first_rows};
 use super::csv::{Row, RowReader};
 use super::json::{self, JsonField};
@@ -14,6 +14,7 @@ use super::location::{RowLocation, TablePart, after_line_ending, count_lines, li
 use super::options::{Comments, ReadOptions};
 use super::quotes::QuoteTracker;
 use super::rows::{OnRow, TableRow, Values};
+use super::structure::Dialect;
 use super::validation::{DataFilter, RowKind, classify, joins_rows};
 use super::{COUNTER_GROUP, NOT_UTF8, find_non_text};
 use crate::api::counters::Counters;

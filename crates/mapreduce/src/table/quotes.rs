@@ -6,8 +6,8 @@
 
 use memchr::{memchr_iter, memchr2};
 
-use super::cell_scanner::Dialect;
 use super::options::Escape;
+use super::structure::Dialect;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QuoteState {
