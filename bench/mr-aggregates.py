@@ -16,7 +16,6 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import runner
 
 ORDERS = """
@@ -61,7 +60,7 @@ JOBS = [
     Job("CSV, all cells quoted", "quoted.csv", "mode", options="force_quote *"),
     Job("CSV, two columns", "narrow.csv", "mode", "mode, quantity as price", share=4),
     Job("CSV, 17 digits", "floats.csv", "mode", "* replace (price / 7 as price)"),
-    Job("CSV, 500 groups, not ASCII", "utf8.csv", "city", "*, 'Zürich 東京 ' || part % 500 as city"),
+    Job("CSV, 500 groups, not ASCII", "utf8.csv", "city", "*, 'Zürich 東京 ' || part%500 as city"),
     Job(
         "CSV, quotes and line breaks in cells",
         "escapes.csv",

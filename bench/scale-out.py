@@ -96,7 +96,13 @@ def busiest_micros(store: Kontiki, workload: Workload, clients: int, idle_share:
     return (busiest - idle_share * (time.monotonic() - started)) * 1e6 / (requests * len(targets))
 
 
-def measure(run: Run, size: int) -> dict[str, float]:
+class Cluster(NamedTuple):
+    store: Kontiki
+    # The share of a core that one of its nodes uses without clients.
+    idle_share: float
+
+
+def start_cluster(run: Run, size: int) -> Cluster:
     store = Kontiki(run, f"nodes-{size}", "--groups", "auto", nodes=size)
     groups = size if size > REPLICAS else 1
     store.wait_until(lambda: len(leaders(store)) == groups, 0.5)
@@ -106,16 +112,22 @@ def measure(run: Run, size: int) -> dict[str, float]:
     pids = store.pids()
     before = sum(map(cpu_seconds, pids))
     time.sleep(IDLE_SECONDS)
-    idle_share = (sum(map(cpu_seconds, pids)) - before) / size / IDLE_SECONDS
-    micros: dict[str, float] = {}
+    return Cluster(store, (sum(map(cpu_seconds, pids)) - before) / size / IDLE_SECONDS)
+
+
+def measure(run: Run) -> dict[int, dict[str, float]]:
+    """Returns the microseconds by size and workload. The sizes take turns, since speed drifts."""
+    clusters = {size: start_cluster(run, size) for size in SIZES}
+    micros: dict[int, dict[str, float]] = {size: {} for size in SIZES}
     for name, workload in WORKLOADS.items():
-        samples = (
-            busiest_micros(store, workload, run.arguments.clients, idle_share)
-            for _ in range(run.rounds)
-        )
-        micros[name] = round(statistics.median(samples), 2)
-        print(f"{size} nodes, {name}: {micros[name]} µs at the busiest node", flush=True)
-    store.stop()
+        samples: dict[int, list[float]] = {size: [] for size in SIZES}
+        for turn in range(run.rounds):
+            for size in runner.rotated(SIZES, turn):
+                store, idle = clusters[size]
+                samples[size].append(busiest_micros(store, workload, run.arguments.clients, idle))
+        for size in SIZES:
+            micros[size][name] = round(statistics.median(samples[size]), 2)
+            print(f"{size} nodes, {name}: {micros[size][name]} µs at the busiest node", flush=True)
     return micros
 
 
@@ -124,7 +136,7 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=256, help="connections to each node")
     os.environ.update({f"KONTIKI_{name}": value for name, value in TIMEOUTS.items()})
     with runner.start(parser, "redis-benchmark") as run:
-        micros = {size: measure(run, size) for size in SIZES}
+        micros = measure(run)
         capacity = {
             size: {name: round(micros[SIZES[0]][name] / cost, 2) for name, cost in costs.items()}
             for size, costs in micros.items()
