@@ -15,7 +15,7 @@ pub(super) struct Span {
     pub(super) length: usize,
 }
 
-/// One column of a batch.
+/// A column of a batch.
 #[derive(Debug, Clone)]
 pub(super) struct Column {
     /// The cells, which have no escapes. A JSON `null` is empty.

@@ -48,10 +48,10 @@ pub(super) struct Dialect {
     pub(super) escape: Escape,
 }
 
-/// What a block needs to know of the last byte before it.
+/// The state of the last byte before a block.
 #[derive(Default)]
 pub(super) struct Carry {
-    /// All ones if it is in a quoted cell.
+    /// All ones if that byte is in a quoted cell.
     quoted: u64,
     is_text: u64,
     closing: u64,

@@ -55,7 +55,7 @@ impl PaddedKey {
     }
 }
 
-/// What one row adds to one tally.
+/// The contribution of a row to a tally.
 #[derive(Clone, Copy)]
 pub(super) struct Measurement {
     digits: i64,
@@ -64,7 +64,7 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
-    /// That of a count.
+    /// The contribution of a counted row.
     pub(super) const ONE: Self = Self { digits: 0, scale: 0, is_null: false };
     pub(super) const NULL: Self = Self { is_null: true, ..Self::ONE };
 
