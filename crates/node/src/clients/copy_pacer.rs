@@ -9,8 +9,8 @@ use tokio::sync::Semaphore;
 /// The size from which a copy is paced.
 pub(crate) const PACED_BYTES: usize = 64 << 10;
 
-/// The bytes per round. A larger copy has a round to itself.
-const ROUND_BYTES: usize = 1 << 20;
+/// The bytes per round. A larger copy that cannot be split has a round to itself.
+pub(crate) const ROUND_BYTES: usize = 1 << 20;
 
 pub(crate) struct CopyPacer(Semaphore);
 

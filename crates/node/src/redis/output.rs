@@ -64,9 +64,9 @@ impl Output {
         self.bytes
     }
 
-    /// Writes as much as the socket accepts: first the chunks, then `newest`.
-    pub(crate) fn write(&mut self, stream: &mut ClientStream, newest: &mut BytesMut) {
-        if self.is_broken || self.try_write(stream, newest).is_err() {
+    /// Writes as much as the socket accepts, up to `quota` bytes: first the chunks, then `newest`.
+    pub(crate) fn write(&mut self, stream: &mut ClientStream, newest: &mut BytesMut, quota: usize) {
+        if self.is_broken || self.try_write(stream, newest, quota).is_err() {
             self.discard();
             newest.clear();
         }
@@ -82,10 +82,15 @@ impl Output {
         self.is_broken
     }
 
-    fn try_write(&mut self, stream: &mut ClientStream, newest: &mut BytesMut) -> io::Result<()> {
+    fn try_write(
+        &mut self,
+        stream: &mut ClientStream,
+        newest: &mut BytesMut,
+        mut quota: usize,
+    ) -> io::Result<()> {
         while let Some(chunk) = self.chunks.front_mut() {
             let before = chunk.len();
-            let written = write(stream, chunk);
+            let written = write(stream, chunk, &mut quota);
             self.bytes -= before - chunk.len();
             self.written += before - chunk.len();
             if before > chunk.len() {
@@ -98,7 +103,7 @@ impl Output {
             self.chunks.pop_front();
         }
         let before = newest.len();
-        if !write(stream, newest)? {
+        if !write(stream, newest, &mut quota)? {
             if newest.len() < before || self.reported == 0 {
                 self.written_at = Instant::now();
             }
@@ -174,12 +179,18 @@ impl Output {
     }
 }
 
-/// Writes as much as the socket accepts. Returns whether everything was written.
-fn write(stream: &mut ClientStream, bytes: &mut impl Buf) -> io::Result<bool> {
+/// Writes as much as the socket accepts and `quota` allows. Returns whether everything was written.
+fn write(stream: &mut ClientStream, bytes: &mut impl Buf, quota: &mut usize) -> io::Result<bool> {
     while bytes.has_remaining() {
-        match stream.try_write(bytes.chunk()) {
+        if *quota == 0 {
+            return Ok(false);
+        }
+        match stream.try_write(&bytes.chunk()[..bytes.chunk().len().min(*quota)]) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => bytes.advance(written),
+            Ok(written) => {
+                bytes.advance(written);
+                *quota -= written;
+            }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
             Err(error) => return Err(error),
         }

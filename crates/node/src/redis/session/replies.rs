@@ -5,6 +5,7 @@ use kontiki_session::reply_too_large;
 use tracing::warn;
 
 use super::Session;
+use crate::clients::copy_pacer::ROUND_BYTES;
 use crate::clients::memory_pool::Need;
 use crate::clients::outbox::{Delivery, answer_bytes};
 use crate::input::Input;
@@ -57,7 +58,7 @@ impl Session {
         true
     }
 
-    /// Writes as much output as the socket accepts without waiting.
+    /// Writes output to the socket without waiting.
     pub(super) fn write_output(&mut self) {
         let is_released = self.connection.release_output(&*self.node);
         let unread = self.unread();
@@ -66,7 +67,10 @@ impl Session {
         if unread == 0 || !is_released {
             return;
         }
-        self.output.write(&mut self.socket, self.connection.output());
+        // A client that reads quickly would otherwise keep the thread for its whole reply. Messages
+        // are exempt, because a subscriber that falls behind is disconnected.
+        let quota = if self.has_messages { usize::MAX } else { ROUND_BYTES };
+        self.output.write(&mut self.socket, self.connection.output(), quota);
         let written = unread - self.unread();
         if written > 0 {
             self.node.local.metrics.statistics.count_output(written);
