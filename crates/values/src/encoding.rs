@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
 pub use kontiki_types::put_varint;
 use kontiki_types::{ByteReader, VarintError};
 
@@ -45,6 +46,12 @@ impl<'a> Cursor<'a> {
         self.0.is_empty()
     }
 
+    /// Returns the unread bytes.
+    #[inline]
+    pub(crate) fn remaining(&self) -> &'a [u8] {
+        self.0.remaining()
+    }
+
     #[inline]
     pub(crate) fn take(&mut self, length: usize) -> Result<&'a [u8], BadBytes> {
         self.0.take(length).ok_or_else(truncated)
@@ -80,7 +87,15 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads an unsigned LEB128 number of at most 64 bits.
+    #[inline(always)]
     pub fn varint(&mut self) -> Result<u64, BadBytes> {
+        let [number @ ..0x80, ..] = *self.remaining() else { return self.long_varint() };
+        self.0.take(1);
+        Ok(number.into())
+    }
+
+    #[inline(never)]
+    fn long_varint(&mut self) -> Result<u64, BadBytes> {
         self.0.varint().map_err(|error| match error {
             VarintError::Truncated => truncated(),
             VarintError::Overflow => BadBytes::new("number of more than 64 bits"),
@@ -88,6 +103,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a varint length and that many bytes.
+    #[inline(always)]
     pub fn blob(&mut self) -> Result<&'a [u8], BadBytes> {
         let length = self.varint()?;
         self.take(usize::try_from(length).unwrap_or(usize::MAX))
@@ -99,7 +115,14 @@ fn truncated() -> BadBytes {
     BadBytes::new("ends too early")
 }
 
+/// Like [`Bytes::copy_from_slice`], without its detour through a vector.
+#[inline]
+pub fn copy_bytes(bytes: &[u8]) -> Bytes {
+    Box::<[u8]>::from(bytes).into()
+}
+
 /// Appends a varint length and the bytes.
+#[inline]
 pub fn put_blob(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);

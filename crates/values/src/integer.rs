@@ -1,6 +1,10 @@
 //! Redis-compatible parsing and formatting of integers.
 
+use core::fmt::NumBuffer;
+
 use bytes::Bytes;
+
+use crate::encoding::copy_bytes;
 
 /// The longest decimal form of an `i64`: a sign and 19 digits.
 const DIGITS_MAX: usize = 20;
@@ -29,22 +33,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 
 /// Formats an integer in decimal.
 pub fn format_i64(number: i64) -> Bytes {
-    let mut buffer = [0; DIGITS_MAX];
-    let mut at = DIGITS_MAX;
-    let mut remaining = number.unsigned_abs();
-    loop {
-        at -= 1;
-        buffer[at] = b'0' + (remaining % 10) as u8;
-        remaining /= 10;
-        if remaining == 0 {
-            break;
-        }
-    }
-    if number < 0 {
-        at -= 1;
-        buffer[at] = b'-';
-    }
-    Bytes::copy_from_slice(&buffer[at..])
+    copy_bytes(number.format_into(&mut NumBuffer::new()).as_bytes())
 }
 
 #[cfg(test)]

@@ -17,8 +17,12 @@ use crate::collection::set::Set;
 use crate::collection::sorted_set::SortedSet;
 use crate::collection::stream::Stream;
 use crate::collection::{Collection, Typed, open, read};
+use crate::encoding::copy_bytes;
 use crate::layout::{self, Header};
 use crate::{BadBytes, KeyMeta, Kind, Rules};
+
+/// The room for the headers of a small collection, beyond its approximate size.
+const ENCODING_SLACK_BYTES: usize = 48;
 
 /// The value of a key.
 #[derive(Clone, Debug)]
@@ -46,7 +50,7 @@ impl Value {
         if collection.is_large() {
             return Self::Collection(Arc::new(collection.clone()));
         }
-        let mut encoded = Vec::new();
+        let mut encoded = Vec::with_capacity(collection.bytes() + ENCODING_SLACK_BYTES);
         collection.put(&mut encoded);
         Self::Encoded(C::KIND, encoded.into())
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::pages::{Stored, TreeItem};
 use crate::BadBytes;
-use crate::encoding::{Cursor, put_blob};
+use crate::encoding::{Cursor, copy_bytes, put_blob};
 
 /// The maximum inline length, which takes no more space than a [`Bytes`].
 const INLINE_MAX: usize = 23;
@@ -20,7 +20,7 @@ const INLINE_MAX: usize = 23;
 /// A member, field or value of a collection. See the [module docs](self).
 #[derive(Clone)]
 pub enum Blob {
-    /// An inline string: its length and its buffer.
+    /// An inline string: its length, and a buffer whose rest is arbitrary.
     Inline(u8, [u8; INLINE_MAX]),
     /// A reference-counted string on the heap.
     Heap(Bytes),
@@ -45,17 +45,61 @@ impl Blob {
 
     /// Reads a varint length and that many bytes. `cursor` must be over `encoded`, of which the
     /// result may be a slice.
+    #[inline(always)]
     pub(crate) fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
+        if let [length, rest @ ..] = cursor.remaining()
+            && let Some(bytes) = rest.get(..usize::from(*length))
+            && bytes.len() <= INLINE_MAX
+        {
+            cursor.take(1 + bytes.len())?;
+            // Copying a constant length needs no call.
+            return Ok(Self::Inline(
+                *length,
+                rest.first_chunk().map_or_else(|| padded(bytes), |it| *it),
+            ));
+        }
+        Self::take_any(cursor, encoded)
+    }
+
+    #[inline(never)]
+    fn take_any(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
         let bytes = cursor.blob()?;
         let end = cursor.position();
         Ok(Self::inline(bytes).unwrap_or_else(|| Self::Heap(encoded.slice(end - bytes.len()..end))))
     }
 
-    fn inline(bytes: &[u8]) -> Option<Self> {
-        let mut buffer = [0; INLINE_MAX];
-        buffer.get_mut(..bytes.len())?.copy_from_slice(bytes);
-        Some(Self::Inline(bytes.len() as u8, buffer))
+    /// Appends a varint length and the bytes.
+    #[inline(always)]
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Inline(length, buffer) if out.capacity() - out.len() > INLINE_MAX => {
+                out.push(*length);
+                let end = out.len() + usize::from(*length);
+                out.extend_from_slice(buffer);
+                out.truncate(end);
+            }
+            _ => put_blob(out, self),
+        }
     }
+
+    #[inline]
+    fn inline(bytes: &[u8]) -> Option<Self> {
+        (bytes.len() <= INLINE_MAX).then(|| Self::Inline(bytes.len() as u8, padded(bytes)))
+    }
+}
+
+/// Pads at most [`INLINE_MAX`] bytes with zeros.
+#[inline(always)]
+fn padded(bytes: &[u8]) -> [u8; INLINE_MAX] {
+    let mut buffer = [0; INLINE_MAX];
+    match bytes.len() {
+        0 => {}
+        length @ 1..=3 => {
+            [0, length / 2, length - 1].into_iter().for_each(|at| buffer[at] = bytes[at])
+        }
+        length => buffer[..length].copy_from_slice(bytes),
+    }
+    buffer
 }
 
 impl TreeItem for Blob {
@@ -66,7 +110,7 @@ impl TreeItem for Blob {
 
 impl Stored for Blob {
     fn put(&self, out: &mut Vec<u8>) {
-        put_blob(out, self);
+        Self::put(self, out);
     }
 
     fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
@@ -77,6 +121,7 @@ impl Stored for Blob {
 impl Deref for Blob {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         match self {
             Self::Inline(length, bytes) => &bytes[..usize::from(*length)],
@@ -98,9 +143,10 @@ impl From<Bytes> for Blob {
 }
 
 impl From<&Blob> for Bytes {
+    #[inline]
     fn from(blob: &Blob) -> Self {
         match blob {
-            Blob::Inline(..) => Self::copy_from_slice(blob),
+            Blob::Inline(..) => copy_bytes(blob),
             Blob::Heap(bytes) => bytes.clone(),
         }
     }
@@ -157,6 +203,15 @@ mod tests {
             assert_eq!(blob, bytes);
             assert_eq!((Bytes::from(&blob), blob.detached()), (bytes, blob));
         }
+        let blobs: Vec<_> = (0..40).rev().map(|length| Blob::from(text.slice(..length))).collect();
+        let (mut encoded, mut expected) = (Vec::new(), Vec::new());
+        for blob in &blobs {
+            blob.put(&mut encoded);
+            put_blob(&mut expected, blob);
+        }
+        assert_eq!(encoded, expected);
+        let (encoded, mut cursor) = (Bytes::from(encoded), Cursor::new(&expected));
+        assert!(blobs.iter().all(|blob| Blob::take(&mut cursor, &encoded).as_ref() == Ok(blob)));
         assert_eq!(size_of::<Blob>(), size_of::<Bytes>());
     }
 }

@@ -13,7 +13,7 @@ use super::tree::Tree;
 use super::{count_fitting, has_small_encoding};
 use crate::BadBytes;
 use crate::checksum::hash64;
-use crate::encoding::{Cursor, put_blob, put_varint};
+use crate::encoding::{Cursor, put_varint};
 
 /// The maximum entry count and length of the small form, after Redis' `hash-max-listpack-entries`
 /// and `hash-max-listpack-value`. A map that exceeds them becomes a tree permanently.
@@ -83,10 +83,12 @@ impl MemberValue for Blob {
         self.detached()
     }
 
+    #[inline(always)]
     fn put(&self, out: &mut Vec<u8>) {
-        put_blob(out, self);
+        Self::put(self, out);
     }
 
+    #[inline(always)]
     fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
         Self::take(cursor, encoded)
     }
@@ -273,9 +275,13 @@ impl<V: MemberValue> Members<V> {
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         out.push(u8::from(self.is_large()));
         put_varint(out, self.len() as u64);
-        for (name, value) in self.iter() {
-            put_blob(out, name);
+        let mut put = |name: &Blob, value: &V| {
+            name.put(out);
             value.put(out);
+        };
+        match self {
+            Self::Small(entries) => entries.iter().for_each(|(name, value)| put(name, value)),
+            Self::Large(map) => map.tree.iter().for_each(|it| put(&it.name, &it.value)),
         }
     }
 
@@ -286,7 +292,8 @@ impl<V: MemberValue> Members<V> {
             _ => return Err(BadBytes::new("hash or set: unknown encoding")),
         };
         let count = cursor.varint()?;
-        let mut pairs = Vec::new();
+        // Leave room for the entry that a command may add.
+        let mut pairs = Vec::with_capacity(count.min(SMALL_ENTRIES_MAX as u64) as usize + 1);
         for _ in 0..count {
             pairs.push((Blob::take(cursor, encoded)?, V::take(cursor, encoded)?));
         }
@@ -357,7 +364,7 @@ impl<V: MemberValue> TreeItem for Element<V> {
 
 impl<V: MemberValue> Stored for Element<V> {
     fn put(&self, out: &mut Vec<u8>) {
-        put_blob(out, &self.name);
+        self.name.put(out);
         self.value.put(out);
     }
 

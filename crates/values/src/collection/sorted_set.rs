@@ -12,7 +12,7 @@ use super::pages::{Paged, Pages, Stored, TreeItem};
 use super::tree::Tree;
 use super::{Collection, EncodingLimits, Typed, count_fitting, has_small_encoding};
 use crate::Rules;
-use crate::encoding::{Cursor, put_blob, put_varint};
+use crate::encoding::{Cursor, put_varint};
 use crate::{BadBytes, Kind};
 
 /// A set of members ordered by score, then by name.
@@ -295,7 +295,7 @@ impl Collection for SortedSet {
         out.push(u8::from(self.is_large()));
         put_varint(out, self.len() as u64);
         for Scored { score, name } in self.order.iter() {
-            put_blob(out, name);
+            name.put(out);
             score.put(out);
         }
     }
@@ -381,7 +381,8 @@ impl Typed for SortedSet {
             _ => return Err(BadBytes::new("sorted set: unknown encoding")),
         };
         let count = cursor.varint()?;
-        let mut members: Vec<Scored> = Vec::new();
+        let mut members: Vec<Scored> =
+            Vec::with_capacity(count.min(SMALL_ENTRIES_MAX as u64) as usize);
         for _ in 0..count {
             let name = Blob::take(&mut cursor, encoded)?;
             let score = f64::take(&mut cursor, encoded)?;
@@ -418,7 +419,7 @@ impl TreeItem for Scored {
 
 impl Stored for Scored {
     fn put(&self, out: &mut Vec<u8>) {
-        put_blob(out, &self.name);
+        self.name.put(out);
         self.score.put(out);
     }
 

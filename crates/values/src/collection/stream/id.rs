@@ -1,5 +1,7 @@
 //! Stream entry ids.
 
+use core::fmt::NumBuffer;
+
 use bytes::Bytes;
 
 use crate::BadBytes;
@@ -42,7 +44,8 @@ impl Id {
 
     /// Formats the id as `ms-seq`.
     pub fn text(self) -> Bytes {
-        format!("{}-{}", self.ms(), self.seq()).into()
+        let (mut ms, mut seq) = (NumBuffer::new(), NumBuffer::new());
+        [self.ms().format_into(&mut ms), "-", self.seq().format_into(&mut seq)].concat().into()
     }
 
     pub(super) fn put(self, out: &mut Vec<u8>) {

@@ -59,8 +59,10 @@ pub struct Entry {
 impl Entry {
     /// Iterates over the alternating fields and values.
     pub fn fields_and_values(&self) -> impl Iterator<Item = Bytes> {
-        let mut cursor = Cursor::new(&self.body);
-        std::iter::from_fn(move || take_blob(&mut cursor, &self.body).ok())
+        let (mut cursor, mut ahead) = (Cursor::new(&self.body), Cursor::new(&self.body));
+        // With an exact length, collecting them takes one allocation.
+        let count = std::iter::from_fn(|| ahead.blob().ok()).count();
+        (0..count).map(move |_| take_blob(&mut cursor, &self.body).unwrap_or_default())
     }
 }
 
@@ -125,12 +127,12 @@ impl Stream {
 
     /// Adds an entry, whose id must be higher than [`Stream::last`].
     pub fn append(&mut self, id: Id, pairs: &[(Bytes, Bytes)]) {
-        let mut body = Vec::new();
+        let bytes: usize = pairs.iter().map(|(field, value)| field.len() + value.len()).sum();
+        let mut body = Vec::with_capacity(bytes + 4 * pairs.len());
         for word in pairs.iter().flat_map(|(field, value)| [field, value]) {
             put_blob(&mut body, word);
         }
         let entry = Entry { id, body: body.into() };
-        let bytes = pairs.iter().map(|(field, value)| field.len() + value.len()).sum();
         let last = self.blocks.len().checked_sub(1);
         match last.filter(|at| self.blocks.get(*at).is_some_and(|block| block.has_room(bytes))) {
             Some(at) => drop(self.blocks.update(at, |block| block.add(&entry))),

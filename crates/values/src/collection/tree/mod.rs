@@ -155,13 +155,15 @@ impl<T: TreeItem> Tree<T> {
     /// Returns the number of leading items for which `is_before` holds. The tree must be
     /// partitioned by it.
     pub fn partition_point(&self, is_before: impl Fn(&T) -> bool) -> usize {
-        self.search(|child| child.node.get().first().is_some_and(&is_before), &is_before)
+        let is_left = |child: &Child<T>| child.node.get().first().is_some_and(&is_before);
+        self.search(is_left, |items| items.partition_point(&is_before))
     }
 
     /// Like `partition_point`, but uses the cached ranks. `is_before` must hold for all items below
     /// `rank`, and for none above it.
     pub(crate) fn partition_point_at(&self, rank: u64, is_before: impl Fn(&T) -> bool) -> usize {
-        self.search(|child| child.starts_before(rank, &is_before), &is_before)
+        let is_left = |child: &Child<T>| child.starts_before(rank, &is_before);
+        self.search(is_left, |items| search_leaf(items, rank, &is_before))
     }
 
     /// Returns the item before [`Tree::partition_point_at`], without computing its index.
@@ -169,9 +171,9 @@ impl<T: TreeItem> Tree<T> {
         let mut node = self.root.node.get();
         loop {
             match &**node {
-                Node::Leaf(items) => return items[..items.partition_point(is_before)].last(),
+                Node::Leaf(items) => return items[..search_leaf(items, rank, is_before)].last(),
                 Node::Inner(children) => {
-                    let end = children.partition_point(|it| it.starts_before(rank, &is_before));
+                    let end = search_children(children, |it| it.starts_before(rank, &is_before));
                     node = children[..end].last()?.node.get();
                 }
             }
@@ -179,13 +181,17 @@ impl<T: TreeItem> Tree<T> {
     }
 
     /// Descends to the partition point. `is_left` returns whether a child's first item precedes it.
-    fn search(&self, is_left: impl Fn(&Child<T>) -> bool, is_before: impl Fn(&T) -> bool) -> usize {
+    fn search(
+        &self,
+        is_left: impl Fn(&Child<T>) -> bool,
+        in_leaf: impl Fn(&[T]) -> usize,
+    ) -> usize {
         let (mut node, mut before) = (self.root.node.get(), 0);
         loop {
             match &**node {
-                Node::Leaf(items) => return before + items.partition_point(is_before),
+                Node::Leaf(items) => return before + in_leaf(items),
                 Node::Inner(children) => {
-                    let Some(index) = children.partition_point(&is_left).checked_sub(1) else {
+                    let Some(index) = search_children(children, &is_left).checked_sub(1) else {
                         return before;
                     };
                     before += children[..index].iter().map(|child| child.count).sum::<usize>();
@@ -493,6 +499,25 @@ fn memory<T: TreeItem>(item: &T) -> isize {
     (item.bytes() + size_of::<T>() * 3 / 2).cast_signed()
 }
 
+/// Returns the partition point of a leaf; see [`Tree::partition_point_at`]. The cache misses of a
+/// linear pass overlap, while those of a binary search follow each other.
+#[inline]
+fn search_leaf<T: TreeItem>(items: &[T], rank: u64, is_before: impl Fn(&T) -> bool) -> usize {
+    let below = items.iter().filter(|item| item.rank() < rank).count();
+    match &items[below..] {
+        [first, ..] if first.rank() > rank => below,
+        [first, second, ..] if second.rank() > rank => below + usize::from(is_before(first)),
+        rest => below + rest.partition_point(is_before),
+    }
+}
+
+/// Returns the partition point of an interior node. A linear pass first loads it into the CPU's caches.
+#[inline]
+fn search_children<T>(children: &[Child<T>], is_left: impl Fn(&Child<T>) -> bool) -> usize {
+    std::hint::black_box(children.iter().fold(0, |sum, child| sum ^ child.count));
+    children.partition_point(is_left)
+}
+
 /// Returns the child that contains index `at`, or else the last child, and the offset in it.
 fn locate_child<T>(children: &[Child<T>], mut at: usize) -> (usize, usize) {
     for (index, child) in children[..children.len() - 1].iter().enumerate() {
@@ -569,7 +594,8 @@ impl<T: TreeItem> Tree<T> {
         let (mut nodes, mut growth) = (Vec::new(), 0);
         while let Some(first) = items.next() {
             let mut bytes = first.bytes();
-            let mut leaf = vec![first];
+            let mut leaf = Vec::with_capacity(WIDTH.min(1 + items.size_hint().0));
+            leaf.push(first);
             while let Some(item) = items.next_if(|item| {
                 bytes += item.bytes();
                 leaf.len() < WIDTH && bytes <= LEAF_BYTES
