@@ -565,13 +565,19 @@ impl<'a> Meter<'a> {
 
     /// Charges one element of a reply under construction, and returns it.
     pub(crate) fn element(self, element: Reply) -> Result<Reply, Reply> {
-        let Some(usage) = self.0 else { return Ok(element) };
-        add(&usage.scratch, reply_weight(&element));
-        match usage.check() {
-            Ok(()) => Ok(element),
+        Ok(if self.keeps(reply_weight(&element))? { element } else { Reply::Nil })
+    }
+
+    /// Charges a part of a reply, and returns whether to keep it.
+    #[inline(always)]
+    fn keeps(self, weight: u64) -> Result<bool, Reply> {
+        let Some(usage) = self.0 else { return Ok(true) };
+        add(&usage.scratch, weight);
+        match usage.update_exceeded() {
+            None => Ok(true),
             // The command must run to completion, but its reply will be dropped.
-            Err(_) if usage.is_exempt() => Ok(Reply::Nil),
-            Err(error) => Err(error),
+            Some(_) if usage.is_exempt() => Ok(false),
+            Some(resource) => Err(usage.error(resource)),
         }
     }
 
@@ -580,7 +586,7 @@ impl<'a> Meter<'a> {
         self,
         elements: impl IntoIterator<Item = Reply>,
     ) -> Result<Vec<Reply>, Reply> {
-        elements.into_iter().map(|element| self.element(element)).collect()
+        self.collect_parts(elements.into_iter(), reply_weight, || Reply::Nil)
     }
 
     /// Collects the pairs of a reply, up to the budget.
@@ -588,8 +594,29 @@ impl<'a> Meter<'a> {
         self,
         pairs: impl IntoIterator<Item = (Reply, Reply)>,
     ) -> Result<Vec<(Reply, Reply)>, Reply> {
-        let pair = |(first, second)| Ok((self.element(first)?, self.element(second)?));
-        pairs.into_iter().map(pair).collect()
+        let weight = |(first, second): &(Reply, Reply)| reply_weight(first) + reply_weight(second);
+        self.collect_parts(pairs.into_iter(), weight, || (Reply::Nil, Reply::Nil))
+    }
+
+    #[inline(always)]
+    fn collect_parts<T>(
+        self,
+        parts: impl Iterator<Item = T>,
+        weight: impl Fn(&T) -> u64,
+        dropped: impl Fn() -> T,
+    ) -> Result<Vec<T>, Reply> {
+        /// The most parts for which room is made before they are charged.
+        const RESERVED_MAX: usize = 256;
+        let (least, most) = parts.size_hint();
+        let mut collected = Vec::with_capacity(most.unwrap_or(least).min(RESERVED_MAX));
+        for part in parts {
+            let part = collected.push_mut(part);
+            if !self.keeps(weight(part))? {
+                *part = dropped();
+            }
+        }
+        collected.shrink_to(2 * collected.len());
+        Ok(collected)
     }
 }
 
@@ -618,7 +645,7 @@ pub(crate) fn copied_bytes(value: &Value) -> u64 {
 #[inline]
 pub fn reply_weight(reply: &Reply) -> u64 {
     match reply {
-        Reply::Ok | Reply::Nil | Reply::Integer(_) => ELEMENT_BYTES,
+        Reply::Ok | Reply::Nil | Reply::Integer(_) | Reply::Double(_) => ELEMENT_BYTES,
         Reply::Bulk(bytes) => ELEMENT_BYTES + bytes.len() as u64,
         _ => weight_of_any(reply),
     }

@@ -216,15 +216,20 @@ pub fn encode_request<B: BufMut, A: AsRef<[u8]>>(out: &mut B, args: &[A]) {
 }
 
 /// Writes a header with a single copy into the buffer, since every reply has one.
+#[inline]
 fn put_header(out: &mut impl BufMut, kind: u8, value: i64) {
     // Most headers are short, and copying a constant length needs no call.
     let digit = |unit: u16| b'0' + (value as u16 / unit % 10) as u8;
     match value {
-        0..10 => return out.put_slice(&[kind, digit(1), b'\r', b'\n']),
-        10..100 => return out.put_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
-        100..1000 => return out.put_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
-        _ => {}
+        0..10 => out.put_slice(&[kind, digit(1), b'\r', b'\n']),
+        10..100 => out.put_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
+        100..1000 => out.put_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
+        _ => put_long_header(out, kind, value),
     }
+}
+
+#[inline(never)]
+fn put_long_header(out: &mut impl BufMut, kind: u8, value: i64) {
     let mut digits = [0; DECIMAL_BYTES_MAX];
     let digits = format_integer(value, &mut digits);
     let mut header = [0; DECIMAL_BYTES_MAX + 3];

@@ -88,7 +88,7 @@ pub use generic::deadline::{Deadline, Expiry};
 pub use generic::{dump, expiry, keys, keyspace, sort};
 pub use kontiki_types::codec::{DecodeError, VERSION};
 pub use numeric::long_double::Extended;
-pub use numeric::text::{format_double, format_double_at, format_f64};
+pub use numeric::text::{format_double, format_double_at, format_f64, whole_double};
 pub use scripting::{functions, no_writes, scripts};
 pub use server::connection::wait_reply;
 pub use server::users;

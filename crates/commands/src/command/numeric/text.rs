@@ -23,13 +23,11 @@ pub(crate) fn parse_f64(text: &[u8]) -> Option<f64> {
 
 /// Formats a double like Redis 7.4, with few digits.
 pub fn format_double(number: f64) -> String {
-    /// Up to this magnitude, Redis prints whole numbers exactly.
-    const INTEGER_MAX: f64 = (1_u64 << 62) as f64;
     if number == 0.0 || !number.is_finite() {
         return format_f64(number);
     }
-    if number.abs() <= INTEGER_MAX && number as i64 as f64 == number {
-        return (number as i64).to_string();
+    if let Some(integer) = whole_double(number) {
+        return integer.to_string();
     }
     let (digits, exponent) = super::grisu::to_decimal(number.abs());
     let (sign, places) = (if number < 0.0 { "-" } else { "" }, exponent.unsigned_abs() as usize);
@@ -46,6 +44,16 @@ pub fn format_double(number: f64) -> String {
     }
     point.into_iter().for_each(|at| text.insert(at, '.'));
     text
+}
+
+/// Returns the integer as which [`format_double`] prints a number, if it does.
+#[inline]
+pub fn whole_double(number: f64) -> Option<i64> {
+    /// Up to this magnitude, Redis prints whole numbers exactly.
+    const INTEGER_MAX: f64 = (1_u64 << 62) as f64;
+    // Comparing the bits excludes -0.
+    let is_whole = (number as i64 as f64).to_bits() == number.to_bits();
+    (is_whole && number.abs() <= INTEGER_MAX).then_some(number as i64)
 }
 
 /// Formats a double for a script or a logged reply, which all releases at `version` must agree on.

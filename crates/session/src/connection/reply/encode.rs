@@ -1,23 +1,30 @@
 //! Encoding of the state machine's replies as RESP2 or RESP3.
 
+use core::fmt::NumBuffer;
+
 use bytes::BytesMut;
-use kontiki_commands::command::format_double;
+use kontiki_commands::command::{format_double, whole_double};
 use kontiki_resp::{Encoder, Protocol};
 use kontiki_values::Reply;
 
 /// Appends `reply` to `out`.
 #[inline(always)]
 pub fn reply(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
-    let mut out = Encoder::new(out, protocol);
+    put(reply, &mut Encoder::new(out, protocol));
+}
+
+#[inline(always)]
+fn put(reply: &Reply, out: &mut Encoder<'_, BytesMut>) {
     // The most common replies avoid the recursive function, which cannot be inlined.
     match reply {
         Reply::Ok => out.ok(),
         Reply::Bulk(bytes) => out.bulk(bytes),
-        _ => put(reply, &mut out),
+        _ => put_any(reply, out),
     }
 }
 
-fn put(reply: &Reply, out: &mut Encoder<'_, BytesMut>) {
+#[inline(never)]
+fn put_any(reply: &Reply, out: &mut Encoder<'_, BytesMut>) {
     match reply {
         Reply::Ok => out.ok(),
         Reply::Simple(text) => out.simple(text),
@@ -68,7 +75,10 @@ fn put(reply: &Reply, out: &mut Encoder<'_, BytesMut>) {
                 put(second, out);
             }
         }
-        Reply::Double(number) => out.digits(&format_double(*number)),
+        Reply::Double(number) => match whole_double(*number) {
+            Some(integer) => out.digits(integer.format_into(&mut NumBuffer::new())),
+            None => out.digits(&format_double(*number)),
+        },
         Reply::Boolean(false) if out.protocol() == Protocol::Resp2 => out.null(),
         Reply::Boolean(value) => out.boolean(*value),
         Reply::Decimal(digits) => out.digits(&String::from_utf8_lossy(digits)),

@@ -8,7 +8,7 @@ use crate::connection::reply::errors::error;
 #[inline]
 pub fn reply_bytes(reply: &Reply) -> usize {
     match reply {
-        Reply::Ok | Reply::Nil | Reply::Integer(_) => 0,
+        Reply::Ok | Reply::Nil | Reply::Integer(_) | Reply::Double(_) => 0,
         Reply::Bulk(bytes) | Reply::Verbatim(bytes) | Reply::Error(bytes) => bytes.len(),
         _ => nested_bytes(reply),
     }
