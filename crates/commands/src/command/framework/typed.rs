@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_values::collection::STORED_BYTES_MAX;
-use kontiki_values::collection::Typed;
 use kontiki_values::collection::blob::Blob;
+use kontiki_values::collection::{BYTES_MAX, STORED_BYTES_MAX, Typed};
 use kontiki_values::{Kind, PatchedString, Reply, Value};
 
 use super::error;
+use crate::budget::INLINE_BYTES;
 use crate::command::{Parsed, Read};
 use crate::{Access, AccessMut, Lookup, Record};
 
@@ -69,6 +69,7 @@ pub(crate) fn look_up<C: Typed>(state: &dyn Access, key: &[u8]) -> Result<Option
 }
 
 /// Converts an element to a bulk string reply.
+#[inline]
 pub(crate) fn bulk(element: &Blob) -> Reply {
     Reply::Bulk(element.into())
 }
@@ -126,8 +127,8 @@ pub(crate) fn store<C: Typed>(
 /// returns its result and whether it modified the collection.
 ///
 /// A large collection is modified in place, since a copy would cost more than most updates.
-/// `update` may therefore replace elements but must not reduce their number, and must not fail
-/// after a modification.
+/// `update` must therefore leave it large and nonempty, must rebuild none of its trees, and must not
+/// fail after a modification. The command's reply must be short, since nothing can be rolled back.
 pub(crate) fn update_in_place<C: Typed, T>(
     state: &mut dyn AccessMut,
     key: &[u8],
@@ -160,6 +161,24 @@ pub(crate) fn update_in_place<C: Typed, T>(
     if has_changed {
         write_back_checked(state, key, &value, expires)?;
     }
+    Ok(output)
+}
+
+/// Applies `update` to a collection from [`get_collection`], and writes it back. With `is_minor`, the
+/// command meets the conditions of [`update_in_place`], which spares a paged collection a copy.
+pub(crate) fn modify<C: Typed, T>(
+    state: &mut dyn AccessMut,
+    key: &[u8],
+    (mut value, expires): (C, Option<LogTime>),
+    is_minor: bool,
+    update: impl FnOnce(&mut C) -> T,
+) -> Result<T, Reply> {
+    if is_minor && value.is_large() && (INLINE_BYTES + 1..BYTES_MAX / 2).contains(&value.bytes()) {
+        drop(value);
+        return update_in_place(state, key, |value| Ok((update(value), true)));
+    }
+    let output = update(&mut value);
+    write_back(state, key, &value, expires);
     Ok(output)
 }
 

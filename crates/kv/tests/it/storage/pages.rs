@@ -177,6 +177,43 @@ fn paged_collections_match_model() {
     (0..scaled(2, 1)).for_each(run);
 }
 
+/// A replica updates a collection in place only if its batch has already changed it.
+#[test]
+fn pops_and_trims_in_place_equal_those_on_copies() {
+    let mut random = Random::new(3);
+    let (mut copying, mut batched) = (Group::upgraded(), Group::upgraded());
+    let limit = Limit { bytes: u64::MAX, policy: Policy::Refuse };
+    [&mut copying, &mut batched].into_iter().for_each(|it| it.machine.set_limit(limit));
+    let (padding, mut step) = ("x".repeat(200), 0);
+    for round in 0..24 {
+        let entries = (0..150).map(|_| {
+            step += 1;
+            let kept = if random.below(300) == 0 { random.below(200) } else { 850 };
+            let trim = match random.below(5) {
+                0 => format!("MAXLEN {kept}"),
+                1 => format!("MAXLEN ~ {kept}"),
+                2 => format!("MINID {}", u64::saturating_sub(step, kept)),
+                3 => format!("MINID ~ {}", u64::saturating_sub(step, kept)),
+                _ => String::new(),
+            };
+            let request = match random.below(4) {
+                0 if round < 10 => format!("SADD {{k}}set {step}{padding}"),
+                0 => "SPOP {k}set".to_owned(),
+                _ => format!("XADD {{k}}stream {trim} {step}-0 field {padding}").replace("  ", " "),
+            };
+            Write::new(step, 1, &request).proposal()
+        });
+        let entries: Vec<_> = entries.collect();
+        let expected: Vec<_> = entries.iter().map(|entry| copying.write(entry.clone())).collect();
+        assert_eq!(batched.apply(&entries), expected, "round {round}");
+        assert_eq!(batched.hash(), copying.hash(), "round {round}");
+        assert_eq!(batched.machine.size(), copying.machine.size(), "round {round}");
+        for query in ["XRANGE {k}stream - +", "SMEMBERS {k}set"] {
+            assert!(restarted(&batched).query(query) == copying.query(query), "round {round}");
+        }
+    }
+}
+
 #[test]
 fn update_writes_few_pages_and_delete_none() {
     let mut group = Group::new();

@@ -184,6 +184,17 @@ impl Stream {
         total
     }
 
+    /// Returns whether [`Stream::trim`] is certain to remove only a small part of the entries and no
+    /// block, even after another entry has been appended.
+    pub fn trims_little(&self, keep: Keep) -> bool {
+        let Some(first) = self.blocks.get(0).filter(|first| first.live > 0) else { return false };
+        8 * first.live.max(8) <= self.len()
+            && match keep {
+                Keep::Last { count } => ((self.len() + 1 - first.live) as u64) < count,
+                Keep::From { id } => first.last >= id,
+            }
+    }
+
     /// Returns the number of whole blocks that a trim removes, and of the entries in them.
     fn trimmed_blocks(&self, keep: Keep, limit: Option<u64>) -> (usize, usize) {
         let is_enough = |left: usize| matches!(keep, Keep::Last { count } if left as u64 <= count);

@@ -5,6 +5,7 @@ use kontiki_types::LogTime;
 use kontiki_values::collection::set::Set;
 use kontiki_values::{Kind, Reply};
 
+use crate::budget::INLINE_BYTES;
 use crate::command::Parsed;
 use crate::command::Write;
 use crate::command::framework::args::{Args, fail};
@@ -13,7 +14,7 @@ use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::framework::typed::{
-    check_growth, get_collection, look_up, update_in_place, write_back,
+    check_growth, get_collection, look_up, modify, update_in_place, write_back,
 };
 use crate::command::types::element_scan::{Walk, parse_scan, scan_reply};
 use crate::command::types::lists::parse_at_least;
@@ -256,7 +257,7 @@ fn parse_pop(args: &Args<'_>) -> Result<Parsed, Reply> {
 
 impl WriteCommand for SPop {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (mut set, expires) = get_collection::<Set>(state, &self.key)?.unwrap_or_default();
+        let (set, expires) = get_collection::<Set>(state, &self.key)?.unwrap_or_default();
         let indexes = sample_metered(state.meter(), &self.key, &self.draw, set.len())?;
         let sample: Vec<Bytes> = indexes.into_iter().filter_map(|at| set.at(at)).collect();
         if !sample.is_empty() {
@@ -265,10 +266,10 @@ impl WriteCommand for SPop {
         if sample.len() == set.len() {
             state.delete(&self.key);
         } else if !sample.is_empty() {
-            for member in &sample {
-                set.remove(member);
-            }
-            write_back(state, &self.key, &set, expires);
+            let is_minor = matches!(&sample[..], [member] if member.len() <= INLINE_BYTES);
+            modify(state, &self.key, (set, expires), is_minor, |set| {
+                sample.iter().for_each(|member| _ = set.remove(member));
+            })?;
         }
         let mut sample = sample.into_iter().map(Reply::Bulk);
         Ok(match self.draw.count {

@@ -12,7 +12,7 @@ use crate::command::framework::declare::{Keys, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{get_collection, write_back};
+use crate::command::framework::typed::{get_collection, modify, write_back};
 use crate::command::{Parsed, Read};
 use crate::{Access, AccessMut, EventClass};
 
@@ -251,12 +251,28 @@ impl XAdd {
                 "ERR The ID specified in XADD is equal or smaller than the target stream top item",
             ));
         }
-        if state.rules().xadd_releases_ids() {
-            stream.release_ids_from(id);
-        }
-        stream.append(id, &self.pairs);
-        let trimmed = self.trim.map_or(Ok(0), |trim| trim.apply(state, &mut stream, policy))?;
-        write_back(state, &self.key, &stream, expires);
+        let rules = state.rules();
+        let append = |stream: &mut Stream| {
+            if rules.xadd_releases_ids() {
+                stream.release_ids_from(id);
+            }
+            stream.append(id, &self.pairs);
+        };
+        let trimmed = match self.trim {
+            Some(trim) if policy != RemovalPolicy::KeepReferences => {
+                append(&mut stream);
+                let trimmed = trim.apply(state, &mut stream, policy)?;
+                write_back(state, &self.key, &stream, expires);
+                trimmed
+            }
+            trim => {
+                let is_minor = trim.is_none_or(|trim| stream.trims_little(trim.keep));
+                modify(state, &self.key, (stream, expires), is_minor, |stream| {
+                    append(stream);
+                    trim.map_or(0, |trim| stream.trim(rules, trim.keep, trim.limit))
+                })?
+            }
+        };
         state.notify(EventClass::Stream, "xadd", &self.key);
         if trimmed > 0 {
             state.notify(EventClass::Stream, "xtrim", &self.key);
