@@ -56,5 +56,5 @@ pub use mem_store::{MemStore, MemView};
 pub use patched_string::PatchedString;
 pub use reply::Reply;
 pub use rules::Rules;
-pub use store::{PageRows, Store, StoreError, StoreView, WriteSet};
-pub use value::{CollectionRow, Row, Value};
+pub use store::{PageRows, RowVisitor, Store, StoreError, StoreView, WriteSet};
+pub use value::{CollectionRow, Row, RowRef, Value};

@@ -1,15 +1,20 @@
 //! The interface between a group's state machine and its storage engine.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_types::LogId;
 
-use crate::Row;
 use crate::layer::{KeyedRow, Layer, RowHasher};
+use crate::layout::successor;
+use crate::{Row, RowRef};
 
 /// The row changes of one commit, where `None` is a deletion. Each key occurs at most once.
 pub type WriteSet = Vec<(Bytes, Option<Row>)>;
+
+/// The callback of [`Store::scan`], which gets each row with its key.
+pub type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], RowRef<'_>) -> ControlFlow<()>;
 
 /// One group's keyspace in a state engine: an ordered map of rows with atomic commits.
 pub trait Store {
@@ -53,19 +58,31 @@ pub trait Store {
     /// See [`StoreError`].
     fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError>;
 
-    /// Like [`Store::range`], but also returns the tombstones that the engine steps over, so that
-    /// the work per call is bounded. They may exceed `limit`. Fewer than `limit` items means that
-    /// no more follow.
+    /// Calls `visit` with the rows in `from..to` in key order, until it breaks. It also gets the
+    /// tombstones that the engine steps over, so that it can bound the work. It must not use the
+    /// store. `expected` estimates the number of rows that it will take.
     ///
     /// # Errors
     /// See [`StoreError`].
-    fn range_with_tombstones(
+    fn scan(
         &self,
         from: &[u8],
         to: &[u8],
-        limit: usize,
-    ) -> Result<WriteSet, StoreError> {
-        Ok(self.range(from, to, limit)?.into_iter().map(|(key, row)| (key, Some(row))).collect())
+        expected: usize,
+        visit: RowVisitor<'_>,
+    ) -> Result<(), StoreError> {
+        let (mut from, mut limit) = (from.to_vec(), expected.max(1));
+        loop {
+            let rows = self.range(&from, to, limit)?;
+            let flow = rows.iter().try_for_each(|(key, row)| visit(key, RowRef::Shared(row)));
+            match rows.get(limit - 1).filter(|_| flow.is_continue()) {
+                Some((last, _)) => from = successor(last),
+                None => return Ok(()),
+            }
+            if rows.iter().map(|(key, row)| key.len() + row.weight()).sum::<usize>() < 16 << 10 {
+                limit *= 2;
+            }
+        }
     }
 
     /// Atomically applies the changes in `batch` together with `applied`, and drains `batch`.

@@ -439,6 +439,39 @@ impl Row {
     }
 }
 
+/// A borrowed row, or a tombstone.
+#[derive(Clone, Copy, Debug)]
+pub enum RowRef<'a> {
+    /// A deleted row.
+    Tombstone,
+    /// A serialized row in a buffer that cannot be shared.
+    Bytes(&'a [u8]),
+    /// A row that is cheap to clone.
+    Shared(&'a Row),
+}
+
+impl RowRef<'_> {
+    /// Returns the row, or `None` for a tombstone.
+    #[inline]
+    pub fn to_row(self) -> Option<Row> {
+        match self {
+            Self::Tombstone => None,
+            Self::Bytes(row) => Some(Row::Bytes(copy_bytes(row))),
+            Self::Shared(row) => Some(row.clone()),
+        }
+    }
+
+    /// Returns the metadata in a data row.
+    #[inline]
+    pub fn meta(self) -> Result<KeyMeta, BadBytes> {
+        match self {
+            Self::Tombstone => KeyMeta::read(&[]),
+            Self::Bytes(row) => KeyMeta::read(row),
+            Self::Shared(row) => row.meta(),
+        }
+    }
+}
+
 /// The approximate size of a paged collection's row.
 const ROOT_ROW_BYTES: usize = 128;
 

@@ -6,11 +6,11 @@
 //! owner, even during migrations (rule "many slots").
 
 use bytes::Bytes;
-use kontiki_types::Slot;
+use kontiki_types::{Slot, split_key};
 use kontiki_values::Reply;
+use kontiki_values::encoding::copy_bytes;
 use kontiki_values::position::ScanPosition;
 
-use super::framework::reply::key_name;
 use super::glob;
 use crate::{Access, AccessMut, Meter};
 
@@ -142,9 +142,10 @@ pub(crate) fn list_key(
     key: &Bytes,
     found: &mut Vec<Reply>,
 ) -> Result<(), Reply> {
-    let name = key_name(key);
-    if glob::matches_optional(meter, pattern, &name)? {
-        found.push(meter.element(Reply::Bulk(name))?);
+    let (_, name) = split_key(key);
+    if glob::matches_optional(meter, pattern, name)? {
+        // A slice would keep the keys alive that do not match.
+        found.push(meter.element(Reply::Bulk(copy_bytes(name)))?);
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use super::{Batch, dirty_keys};
 use crate::MachineError;
 use crate::state::database_keys::{DatabaseKeys, EachDatabase};
 use crate::state::overlay::{Merged, for_each_row};
-use crate::state::scan::DatabaseRows;
+use crate::state::scan::DatabaseKeyScan;
 
 /// The uncommitted bytes at which an eager flush stops, if it may.
 const FLUSH_PART_BYTES: usize = 1 << 20;
@@ -110,17 +110,18 @@ impl<S: Store> Batch<'_, S> {
         }
         let is_selected = |slot: Slot| only.is_none_or(|only| only.binary_search(&slot).is_ok());
         let start = self.flush_cursor.take();
-        let mut live = DatabaseRows::from(start.unwrap_or_default(), selected, &self.tables.slots);
+        let mut live =
+            DatabaseKeyScan::from(start.unwrap_or_default(), selected, &self.tables.slots);
         loop {
             let merged = Merged { store: self.store, overlay: self.overlay };
             let chunk = self.check(live.chunk(&merged, &self.tables.slots, usize::MAX));
             let Some(chunk) = chunk.flatten() else { break };
-            for row in chunk.into_iter().filter(|row| is_selected(row.slot)) {
-                if self.remove(&row.key)
+            for (key, _) in chunk.into_iter().filter(|(key, _)| is_selected(Slot::of(key))) {
+                if self.remove(&key)
                     && start.is_some()
                     && self.overlay.dirty_bytes() > FLUSH_PART_BYTES
                 {
-                    self.flush_cursor = Some(ScanPosition::of(&row.key));
+                    self.flush_cursor = Some(ScanPosition::of(&key));
                     return;
                 }
             }

@@ -1,13 +1,14 @@
 //! Keyspace scans, shared by queries and writes.
 
-use bytes::Bytes;
+use std::ops::ControlFlow::{Break, Continue};
+
+use bytes::{Bytes, BytesMut};
 use kontiki_types::{LogTime, Slot, split_key};
-use kontiki_values::Row;
 use kontiki_values::checksum::hash64;
 use kontiki_values::layout::{self, read_data_key, read_expiry_key};
 use kontiki_values::page_key::PageKey;
 use kontiki_values::position::ScanPosition;
-use kontiki_values::{KeyMeta, Store};
+use kontiki_values::{BadBytes, KeyMeta, Row, RowRef, Store};
 
 use crate::MachineError;
 use crate::state::databases;
@@ -20,6 +21,12 @@ pub(crate) const CHUNK: usize = 64;
 
 /// The approximate bytes per range read. A store reads whole rows, whose values may be megabytes.
 const CHUNK_BYTES: usize = 1 << 20;
+
+/// The maximum number of keys per range read that copies no values.
+const KEYS_PER_READ: usize = 256;
+
+/// The number of unwanted rows that cost more than a seek.
+const ROWS_PER_SEEK: usize = 4;
 
 /// The number of hash bits in a [`ScanPosition`], below the slot.
 const HASH_BITS: u32 = 39;
@@ -113,16 +120,9 @@ impl LiveRows {
         slots: &Slots,
         limit: usize,
     ) -> Result<Option<Vec<LiveRow>>, MachineError> {
-        let Some(cursor) = self.cursor.take() else { return Ok(None) };
-        let first = layout::data_slot(&cursor).filter(|slot| *slot <= self.last);
-        let Some(first) = first else { return Ok(None) };
         let limit = limit.min(self.pacer.rows());
-        // Each non-empty slot has at least one row, so the read spans at most `limit` of them.
-        let range = slots.next_live(first, limit).filter(|(start, _)| *start <= self.last);
-        let Some((start, last)) = range else { return Ok(None) };
-        let (live, _) = layout::data_of(start, slots.get(start).incarnation);
-        let end = layout::data_slot_end(last.min(self.last));
-        let chunk = rows.range(&cursor.max(live), &end, limit)?;
+        let Some((from, end)) = self.take_range(slots, limit) else { return Ok(None) };
+        let chunk = rows.range(&from, &end, limit)?;
         self.pacer.observe(&chunk);
         let is_full = chunk.len() == limit;
         self.cursor = Some(match chunk.last() {
@@ -132,22 +132,42 @@ impl LiveRows {
         let (mut live_rows, mut skip_to) = (Vec::with_capacity(chunk.len()), None);
         for (row_key, row) in chunk {
             let (slot, incarnation, key) = read_data_key(&row_key)?;
-            let live = slots.get(slot).incarnation;
-            let is_unwanted = !self.with_pages && PageKey::is_page_key(&key);
-            skip_to = (incarnation != live || is_unwanted).then(|| match incarnation < live {
-                true => layout::data_of(slot, live).0,
-                false => layout::data_slot_end(slot),
-            });
+            skip_to = self.skip_to(slots, (slot, incarnation), &key);
             if skip_to.is_none() {
                 live_rows.push(LiveRow { slot, row_key, key, row });
             }
         }
         if is_full && skip_to.is_some() {
-            // Garbage and pages may span many rows. Seek past them, to the live incarnation or the
-            // next slot.
             self.cursor = skip_to;
         }
         Ok(Some(live_rows))
+    }
+
+    /// Takes the cursor, and returns the range for a read of `limit` rows, or `None` at the end.
+    fn take_range(&mut self, slots: &Slots, limit: usize) -> Option<(Vec<u8>, Vec<u8>)> {
+        let cursor = self.cursor.take()?;
+        let first = layout::data_slot(&cursor).filter(|slot| *slot <= self.last)?;
+        // Each non-empty slot has at least one row, so the read spans at most `limit` of them.
+        let (start, last) = slots.next_live(first, limit).filter(|it| it.0 <= self.last)?;
+        let (live, _) = layout::data_of(start, slots.get(start).incarnation);
+        Some((cursor.max(live), layout::data_slot_end(last.min(self.last))))
+    }
+
+    /// Returns where to continue if a row is garbage or an unwanted page, which may span many rows:
+    /// at the live incarnation, or at the next slot.
+    #[inline]
+    fn skip_to(
+        &self,
+        slots: &Slots,
+        (slot, incarnation): (Slot, u64),
+        key: &[u8],
+    ) -> Option<Vec<u8>> {
+        let live = slots.get(slot).incarnation;
+        let is_unwanted = !self.with_pages && PageKey::is_page_key(key);
+        (incarnation != live || is_unwanted).then(|| match incarnation < live {
+            true => layout::data_of(slot, live).0,
+            false => layout::data_slot_end(slot),
+        })
     }
 }
 
@@ -155,42 +175,68 @@ impl LiveRows {
 ///
 /// The rows of all databases are interleaved. It seeks over the slots that have only those of others,
 /// so that a small database is quick to scan beside a large one.
-pub(crate) struct DatabaseRows {
+pub(crate) struct DatabaseKeyScan {
     rows: LiveRows,
     database: u8,
     /// The last slot that the counters have shown to have keys of the database.
     occupied: Option<Slot>,
-    /// The number of rows of other databases so far, by which reads are extended.
-    skipped: usize,
+    /// The number of keys of other databases that ends a chunk.
+    others_max: usize,
 }
 
-impl DatabaseRows {
+impl DatabaseKeyScan {
     pub(crate) fn from(from: ScanPosition, database: u8, slots: &Slots) -> Self {
         let rows = LiveRows::from(from, slots).without_pages();
-        Self { rows, database, occupied: None, skipped: 0 }
+        Self { rows, database, occupied: None, others_max: ReadPacer::START.rows() }
     }
 
-    /// Returns about `wanted` rows, or `None` at the end. A chunk may be empty before the end.
+    /// Returns up to `wanted` keys, or `None` at the end. A chunk may be empty before the end. Its
+    /// keys share a buffer.
     pub(crate) fn chunk(
         &mut self,
-        rows: &impl Rows,
+        rows: &Merged<'_, impl Store>,
         slots: &Slots,
         wanted: usize,
-    ) -> Result<Option<Vec<LiveRow>>, MachineError> {
-        let limit = wanted.saturating_add(self.skipped);
-        let Some(mut chunk) = self.rows.chunk(rows, slots, limit)? else { return Ok(None) };
-        let (read, last) = (chunk.len(), chunk.last().map(|row| row.slot));
-        let is_flushed = |it: &LiveRow| {
-            it.row.header().is_ok_and(|header| slots.flushed().hides(&it.key, header.version))
+    ) -> Result<Option<Vec<(Bytes, KeyMeta)>>, MachineError> {
+        let wanted = wanted.clamp(1, KEYS_PER_READ);
+        let range = self.rows.take_range(slots, wanted + self.others_max);
+        let Some((from, end)) = range else { return Ok(None) };
+        let (mut keys, mut last) = (Vec::with_capacity(wanted), None);
+        let (mut names, mut others, mut unwanted) = (BytesMut::with_capacity(32 * wanted), 0, 0);
+        // Returns the row key at which to resume, if the chunk ends with this row.
+        let mut visit = |row_key: &[u8], row: RowRef<'_>| {
+            let parts = layout::data_slot(row_key).zip(layout::split_data_key(row_key));
+            let (slot, (incarnation, key)) = parts.ok_or(BadBytes::new("data row: invalid key"))?;
+            if let Some(next) = self.rows.skip_to(slots, (slot, incarnation), key) {
+                unwanted += 1;
+                return Ok((unwanted == ROWS_PER_SEEK).then_some(next));
+            }
+            (last, unwanted) = (Some(slot), 0);
+            match (split_key(key).0 == self.database).then(|| row.meta()).transpose()? {
+                Some(meta) if !slots.flushed().hides(key, meta.version) => {
+                    names.extend_from_slice(key);
+                    keys.push((names.split().freeze(), meta));
+                }
+                _ => others += 1,
+            }
+            let is_full = keys.len() == wanted || others == self.others_max;
+            Ok::<_, BadBytes>(is_full.then(|| layout::successor(row_key)))
         };
-        chunk.retain(|row| split_key(&row.key).0 == self.database && !is_flushed(row));
-        self.skipped += read - chunk.len();
-        if let Some(last) = last.filter(|_| chunk.is_empty() && last != self.occupied) {
+        let mut resume = Ok(None);
+        rows.scan(&from, &end, wanted.min(CHUNK), &mut |row_key, row| {
+            if !matches!(row, RowRef::Tombstone) {
+                resume = visit(row_key, row);
+            }
+            if resume == Ok(None) { Continue(()) } else { Break(()) }
+        })?;
+        self.rows.cursor = Some(resume?.unwrap_or(end));
+        self.others_max = CHUNK.min(2 * self.others_max);
+        if let Some(last) = last.filter(|_| keys.is_empty() && last != self.occupied) {
             self.occupied = databases::next_slot_with_keys(rows, slots, self.database, last)?;
             let start = self.occupied.map(|it| layout::data_of(it, slots.get(it).incarnation).0);
             self.rows.cursor = self.rows.cursor.take().zip(start).map(|(at, start)| at.max(start));
         }
-        Ok(Some(chunk))
+        Ok(Some(keys))
     }
 }
 
@@ -241,17 +287,18 @@ impl<S: Store> KeyScanner<'_, S> {
             let Some(end) = list.end else { return Ok(keys) };
             (extends_list, from) = (from <= end, from.max(end));
         }
-        let mut live_rows = DatabaseRows::from(from, self.database, self.slots);
+        let mut live_keys = DatabaseKeyScan::from(from, self.database, self.slots);
         while keys.len() < limit {
-            let Some(chunk) = live_rows.chunk(&self.rows, self.slots, limit - keys.len())? else {
+            let Some(chunk) = live_keys.chunk(&self.rows, self.slots, limit - keys.len())? else {
                 if extends_list {
                     lists.extend(self.database, None);
                 }
                 break;
             };
-            for LiveRow { key, row, .. } in chunk {
+            keys.reserve(chunk.len());
+            for (key, meta) in chunk {
                 extends_list = extends_list && lists.extend(self.database, Some(&key));
-                if keys.len() < limit && !row.meta()?.is_expired(self.now) {
+                if keys.len() < limit && !meta.is_expired(self.now) {
                     keys.push(key);
                 }
             }

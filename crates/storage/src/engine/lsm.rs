@@ -29,7 +29,7 @@ use bytes::Bytes;
 use kontiki_types::{CollectBTree, GroupId, LogId};
 use kontiki_values::layer::{KeyedRow, Layer, RowHasher};
 use kontiki_values::store::{TableLimits, TableUsage};
-use kontiki_values::{PageRows, Row, Store, StoreError, StoreView, WriteSet};
+use kontiki_values::{PageRows, Row, RowVisitor, Store, StoreError, StoreView, WriteSet};
 use kontiki_wal::disk::{Disk, RealDisk, RealLock};
 use lsm_tree::SeqNo;
 
@@ -494,18 +494,18 @@ fn check_key(key: &[u8]) -> Result<(), StoreError> {
 
 impl LsmStore {
     /// Passes the rows and tombstones in `from..to` to `collect`.
-    fn read_range<T>(
+    fn read_range<T: Default>(
         &self,
         from: &[u8],
         to: &[u8],
-        collect: impl FnOnce(Merge<'_>) -> Result<Vec<T>, StoreError>,
-    ) -> Result<Vec<T>, StoreError> {
+        collect: impl FnOnce(Merge<Source<'_>>) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         if from >= to {
-            return Ok(Vec::new());
+            return Ok(T::default());
         }
         let (mut overlay, tree) = (self.shared.overlay(), &self.shared.tree);
         let mut sources = overlay.sources(from, to);
-        sources.push(tree.range(tree.reader(), from, to, SeqNo::MAX));
+        sources.push(tree.range(tree.reader().as_deref(), from, to, SeqNo::MAX)?);
         collect(Merge::new(sources)?)
     }
 
@@ -574,13 +574,14 @@ impl Store for LsmStore {
         self.read_range(from, to, |rows| rows.collect_live(limit))
     }
 
-    fn range_with_tombstones(
+    fn scan(
         &self,
         from: &[u8],
         to: &[u8],
-        limit: usize,
-    ) -> Result<WriteSet, StoreError> {
-        self.read_range(from, to, |rows| rows.collect_with_tombstones(limit))
+        _: usize,
+        visit: RowVisitor<'_>,
+    ) -> Result<(), StoreError> {
+        self.read_range(from, to, |rows| rows.scan(visit))
     }
 
     fn commit(&mut self, batch: &mut WriteSet, applied: LogId) -> Result<(), StoreError> {
@@ -715,7 +716,7 @@ impl StoreView for LsmView {
         }
         let mut sources: Vec<Source<'_>> =
             self.layers.iter().map(|layer| source(layer.range(from, to))).collect();
-        sources.push(self.tree.range(self.reader.clone(), from, to, self.seqno));
+        sources.push(self.tree.range(self.reader.as_deref(), from, to, self.seqno)?);
         Merge::new(sources)?.collect_live(limit)
     }
 }

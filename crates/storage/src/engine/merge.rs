@@ -1,91 +1,130 @@
-//! A merging iterator over sorted row sources. For each key, the newest source wins.
+//! A merge of sorted row sources. For each key, the newest source wins.
+
+use std::cmp::Ordering;
 
 use bytes::Bytes;
+use kontiki_values::encoding::copy_bytes;
 use kontiki_values::layer::KeyedRow;
-use kontiki_values::{Row as Stored, StoreError};
+use kontiki_values::{Row, RowRef, RowVisitor, StoreError};
 
-/// A key and its row, or `None` for a tombstone.
-pub(super) type Row = (Bytes, Option<Stored>);
+/// A position among rows and tombstones in key order, which starts at the first. It lends them, so
+/// that only those are copied that a caller keeps.
+pub(crate) trait Cursor {
+    /// Returns the current key, or `None` at the end.
+    fn key(&self) -> Option<&[u8]>;
 
-/// An iterator over rows in key order.
-pub(super) type Source<'a> = Box<dyn Iterator<Item = Result<Row, StoreError>> + 'a>;
+    /// Returns the current key's row.
+    fn row(&self) -> RowRef<'_>;
+
+    /// Moves to the next key. After an error, the cursor must not be used.
+    fn advance(&mut self) -> Result<(), StoreError>;
+}
+
+/// A cursor of any kind.
+pub(crate) type Source<'a> = Box<dyn Cursor + 'a>;
+
+impl Cursor for Source<'_> {
+    fn key(&self) -> Option<&[u8]> {
+        (**self).key()
+    }
+
+    fn row(&self) -> RowRef<'_> {
+        (**self).row()
+    }
+
+    fn advance(&mut self) -> Result<(), StoreError> {
+        (**self).advance()
+    }
+}
+
+struct LayerCursor<'a, I> {
+    current: Option<&'a KeyedRow>,
+    rest: I,
+}
+
+impl<'a, I: Iterator<Item = &'a KeyedRow>> Cursor for LayerCursor<'a, I> {
+    fn key(&self) -> Option<&[u8]> {
+        self.current.map(KeyedRow::key)
+    }
+
+    fn row(&self) -> RowRef<'_> {
+        self.current.map_or(RowRef::Tombstone, KeyedRow::row)
+    }
+
+    fn advance(&mut self) -> Result<(), StoreError> {
+        self.current = self.rest.next();
+        Ok(())
+    }
+}
 
 /// Converts a layer's rows, which must be in key order.
-pub(super) fn source<'a>(rows: impl Iterator<Item = &'a KeyedRow> + 'a) -> Source<'a> {
-    Box::new(rows.map(|row| Ok(row.to_pair())))
+pub(super) fn source<'a>(mut rows: impl Iterator<Item = &'a KeyedRow> + 'a) -> Source<'a> {
+    Box::new(LayerCursor { current: rows.next(), rest: rows })
 }
 
-/// An iterator over the merged rows, including tombstones.
-pub(crate) struct Merge<'a> {
-    sources: Vec<Source<'a>>,
-    heads: Vec<Option<Row>>,
+/// A cursor over the merged rows, including tombstones.
+pub(crate) struct Merge<C> {
+    sources: Vec<C>,
+    /// The source of the current row, which is out of bounds at the end.
+    current: usize,
 }
 
-impl<'a> Merge<'a> {
+impl<C: Cursor> Merge<C> {
     /// Merges `sources`, which are ordered newest first.
-    pub(super) fn new(mut sources: Vec<Source<'a>>) -> Result<Self, StoreError> {
-        let heads = sources.iter_mut().map(|source| source.next().transpose());
-        let heads = heads.collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { sources, heads })
+    pub(crate) fn new(mut sources: Vec<C>) -> Result<Self, StoreError> {
+        sources.retain(|source| source.key().is_some());
+        let mut merge = Self { sources, current: 0 };
+        merge.select().map(|()| merge)
     }
 
-    fn advance(&mut self, source: usize) -> Result<Option<Row>, StoreError> {
-        let next = self.sources[source].next().transpose()?;
-        Ok(std::mem::replace(&mut self.heads[source], next))
+    /// Selects the newest source with the smallest key, and skips the rows that it hides.
+    fn select(&mut self) -> Result<(), StoreError> {
+        let mut smallest: Option<&[u8]> = None;
+        self.current = self.sources.len();
+        for (number, source) in self.sources.iter_mut().enumerate() {
+            match source.key().map(|key| smallest.map_or(Ordering::Less, |it| key.cmp(it))) {
+                Some(Ordering::Less) => (self.current, smallest) = (number, C::key(source)),
+                Some(Ordering::Equal) => source.advance()?,
+                Some(Ordering::Greater) | None => {}
+            }
+        }
+        Ok(())
     }
 
-    fn step(&mut self) -> Result<Option<Row>, StoreError> {
-        let mut newest: Option<(usize, &Bytes)> = None;
-        for (source, head) in self.heads.iter().enumerate() {
-            if let Some((key, _)) = head
-                && newest.is_none_or(|(_, smallest)| key < smallest)
-            {
-                newest = Some((source, key));
-            }
+    /// Calls `visit` with each row or tombstone, until it breaks.
+    pub(super) fn scan(mut self, visit: RowVisitor<'_>) -> Result<(), StoreError> {
+        while self.key().is_some_and(|key| visit(key, self.row()).is_continue()) {
+            self.advance()?;
         }
-        let Some((newest, _)) = newest else { return Ok(None) };
-        let row = self.advance(newest)?;
-        if let Some((key, _)) = &row {
-            for source in newest + 1..self.heads.len() {
-                if self.heads[source].as_ref().is_some_and(|(other, _)| other == key) {
-                    self.advance(source)?;
-                }
-            }
-        }
-        Ok(row)
+        Ok(())
     }
 
     /// Returns the first `limit` live rows.
-    pub(super) fn collect_live(self, limit: usize) -> Result<Vec<(Bytes, Stored)>, StoreError> {
-        let rows = self.filter_map(|row| match row {
-            Ok((key, row)) => row.map(|row| Ok((key, row))),
-            Err(error) => Some(Err(error)),
-        });
-        rows.take(limit).collect()
-    }
-
-    /// Returns the first `limit` rows or tombstones. The first tombstones do not count, since
-    /// stepping over them is cheaper than another seek.
-    pub(super) fn collect_with_tombstones(
-        mut self,
-        mut limit: usize,
-    ) -> Result<Vec<Row>, StoreError> {
-        const FREE_TOMBSTONES: usize = 256;
-        let (mut rows, limit_max) = (Vec::new(), limit.saturating_add(FREE_TOMBSTONES));
-        while rows.len() < limit
-            && let Some(row) = self.step()?
-        {
-            limit += usize::from(row.1.is_none() && limit < limit_max);
-            rows.push(row);
+    pub(super) fn collect_live(mut self, limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
+        let mut rows = Vec::new();
+        while let Some(key) = self.key().filter(|_| rows.len() < limit) {
+            rows.extend(self.row().to_row().map(|row| (copy_bytes(key), row)));
+            if rows.len() < limit {
+                self.advance()?;
+            }
         }
         Ok(rows)
     }
 }
 
-impl Iterator for Merge<'_> {
-    type Item = Result<Row, StoreError>;
+impl<C: Cursor> Cursor for Merge<C> {
+    #[inline]
+    fn key(&self) -> Option<&[u8]> {
+        self.sources.get(self.current)?.key()
+    }
 
-    fn next(&mut self) -> Option<Self::Item> {
-        self.step().transpose()
+    #[inline]
+    fn row(&self) -> RowRef<'_> {
+        self.sources.get(self.current).map_or(RowRef::Tombstone, C::row)
+    }
+
+    fn advance(&mut self) -> Result<(), StoreError> {
+        self.sources.get_mut(self.current).map_or(Ok(()), C::advance)?;
+        self.select()
     }
 }

@@ -3,12 +3,13 @@
 //! Cache misses dominate the time of a lookup, so a small row shares one allocation with its key and
 //! its reference count. Reading it copies the value.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use crate::encoding::copy_bytes;
 use crate::layout::{self, Header};
-use crate::{BadBytes, KeyMeta, Kind, Row, Value};
+use crate::{BadBytes, KeyMeta, Kind, Row, RowRef, Value};
 
 /// The size of the largest packed row, with its key. No row this small is kept decoded, unless it
 /// has pages.
@@ -32,6 +33,8 @@ struct Separate {
     key: Bytes,
     row: Option<Row>,
     weight: usize,
+    /// See [`KeyedRow::cardinality`].
+    cardinality: OnceLock<Option<u64>>,
 }
 
 impl KeyedRow {
@@ -44,7 +47,12 @@ impl KeyedRow {
         };
         packed.unwrap_or_else(|| {
             let (key, weight) = (Bytes::copy_from_slice(key), row.as_ref().map_or(0, Row::weight));
-            Self(Repr::Separate(Arc::new(Separate { key, row, weight })))
+            Self(Repr::Separate(Arc::new(Separate {
+                key,
+                row,
+                weight,
+                cardinality: OnceLock::new(),
+            })))
         })
     }
 
@@ -130,16 +138,33 @@ impl KeyedRow {
         Arc::into_inner(separate)?.row
     }
 
+    /// Borrows the row.
+    #[inline]
+    pub fn row(&self) -> RowRef<'_> {
+        match self.unpacked() {
+            Some(row) => RowRef::Shared(row),
+            None if self.is_tombstone() => RowRef::Tombstone,
+            None => RowRef::Bytes(self.packed()),
+        }
+    }
+
     /// Returns the row, or `None` for a tombstone.
     pub fn to_row(&self) -> Option<Row> {
-        let unpack = || Row::Bytes(Bytes::copy_from_slice(self.packed()));
-        self.unpacked().cloned().or_else(|| (!self.is_tombstone()).then(unpack))
+        self.row().to_row()
+    }
+
+    /// Returns the cardinality of the HyperLogLog in the row. A large row calls `count` only once.
+    pub fn cardinality(&self, count: impl FnOnce() -> Option<u64>) -> Option<u64> {
+        match &self.0 {
+            Repr::Packed(_) => count(),
+            Repr::Separate(separate) => *separate.cardinality.get_or_init(count),
+        }
     }
 
     /// Returns the row key in a buffer of its own, which does not keep the row alive.
     pub fn to_key(&self) -> Bytes {
         match &self.0 {
-            Repr::Packed(_) => Bytes::copy_from_slice(self.key()),
+            Repr::Packed(_) => copy_bytes(self.key()),
             Repr::Separate(separate) => separate.key.clone(),
         }
     }
@@ -171,7 +196,7 @@ impl KeyedRow {
             return row.value(kind);
         }
         let row = self.packed();
-        let bytes = Box::<[u8]>::from(&row[layout::value_offset(row)..]).into();
+        let bytes = copy_bytes(&row[layout::value_offset(row)..]);
         if kind == Kind::String { Value::String(bytes) } else { Value::Encoded(kind, bytes) }
     }
 }

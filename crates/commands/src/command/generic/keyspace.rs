@@ -1,7 +1,7 @@
 //! Whole-keyspace commands.
 
-use bytes::Bytes;
-use kontiki_types::{DATABASES, LogTime, PAGE_MARK, Slot};
+use bytes::{Buf, Bytes};
+use kontiki_types::{DATABASES, LogTime, PAGE_MARK, Slot, split_key};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Kind, Reply};
 
@@ -350,15 +350,17 @@ fn scan_reply(
         keys.retain(|key| Slot::of(key) < end);
         next = Some(ScanPosition::start_of(end));
     }
-    let (meter, mut matches) = (state.meter(), Vec::new());
+    let meter = state.meter();
     meter.scan_elements(&PAGE_MARK, keys.len(), 0)?;
-    for key in &keys {
-        if glob::matches_optional(meter, pattern.map(AsRef::as_ref), &key_name(key))?
-            && is_wanted(key)
-        {
-            matches.push(meter.element(Reply::Bulk(key_name(key)))?);
+    let mut matches = Vec::with_capacity(keys.len());
+    for mut key in keys {
+        let name = split_key(&key).1;
+        if glob::matches_optional(meter, pattern.map(AsRef::as_ref), name)? && is_wanted(&key) {
+            key.advance(key.len() - name.len());
+            matches.push(meter.element(Reply::Bulk(key))?);
         }
     }
+    matches.shrink_to(2 * matches.len());
     let cursor = next.map_or(0, |next| next.client_cursor(rules));
     Ok(Reply::Array(vec![Reply::Bulk(cursor.to_string().into()), Reply::Array(matches)]))
 }

@@ -7,18 +7,20 @@ mod memory_rows;
 mod range_read;
 
 use std::cell::RefCell;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_values::Value;
 use kontiki_values::collection::pages::PageLoader;
+use kontiki_values::encoding::copy_bytes;
 use kontiki_values::layer::{KeyedRow, Layer, RowHasher};
 use kontiki_values::layout::{self, successor};
 use kontiki_values::store::TableUsage;
-use kontiki_values::{BadBytes, KeyMeta, Row, Store, StoreError, StoreView};
+use kontiki_values::{BadBytes, KeyMeta, Row, RowVisitor, Store, StoreError, StoreView};
 
 use self::memory_rows::MemoryRows;
-use self::range_read::RangeRead;
+use self::range_read::RangeScan;
 use super::key_lists::KeyLists;
 use super::page_loader::StoredPages;
 use crate::MachineError;
@@ -256,6 +258,14 @@ impl Overlay {
     }
 }
 
+/// The result of [`Merged::bounded_range`].
+#[derive(Default)]
+pub(crate) struct RangeRead {
+    pub(crate) rows: Vec<(Bytes, Row)>,
+    /// The tombstone at which the read gave up, if it did. `rows` has all rows before it.
+    pub(crate) stopped_at: Option<Bytes>,
+}
+
 /// A store merged with an overlay.
 pub(crate) struct Merged<'a, S> {
     pub(crate) store: &'a S,
@@ -280,6 +290,24 @@ impl<S: Store> Merged<'_, S> {
         })
     }
 
+    /// Like [`Store::scan`], but pages may be outdated. `visit` must not use the overlay either.
+    pub(crate) fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        expected: usize,
+        visit: RowVisitor<'_>,
+    ) -> Result<(), StoreError> {
+        let rows = &mut *self.overlay.rows.borrow_mut();
+        rows.dirty.sort(from, to, usize::MAX);
+        RangeScan::new(&mut rows.empty, visit).execute(
+            self.store,
+            &rows.dirty,
+            (from, to),
+            expected,
+        )
+    }
+
     /// Like [`Rows::range`], but gives up after `tombstones_max` tombstones.
     pub(crate) fn bounded_range(
         &self,
@@ -288,16 +316,21 @@ impl<S: Store> Merged<'_, S> {
         limit: usize,
         tombstones_max: usize,
     ) -> Result<RangeRead, StoreError> {
-        let rows = &mut *self.overlay.rows.borrow_mut();
+        if limit == 0 {
+            return Ok(RangeRead::default());
+        }
         loop {
-            rows.dirty.sort(from, to, usize::MAX);
-            let read = RangeRead::new(limit, tombstones_max).execute(
-                self.store,
-                &rows.dirty,
-                &mut rows.empty,
-                from,
-                to,
-            )?;
+            let (mut read, mut tombstones) = (RangeRead::default(), 0);
+            self.scan(from, to, limit.min(tombstones_max), &mut |key, row| {
+                match row.to_row() {
+                    Some(row) => read.rows.push((copy_bytes(key), row)),
+                    None => tombstones += 1,
+                }
+                read.stopped_at = (tombstones == tombstones_max).then(|| copy_bytes(key));
+                let is_done = read.rows.len() == limit || read.stopped_at.is_some();
+                if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+            let rows = &mut *self.overlay.rows.borrow_mut();
             let mut is_outdated = false;
             for (key, _) in &read.rows {
                 is_outdated |= rows.refresh_page(key).map_err(StoreError::damage)?;

@@ -6,11 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kontiki_types::LogId;
-use kontiki_values::StoreError;
+use kontiki_values::{RowRef, StoreError};
 
 use super::{GroupShared, engine_error};
 use crate::engine::manifest::RUNS_MAX;
 use crate::engine::memtable::overlay::FlushBatch;
+use crate::engine::merge::Cursor;
 use crate::engine::sst::paced_io::with_writeback;
 use crate::engine::sst::purge::PURGE_BYTES;
 use crate::engine::sst::run_limit::MERGE_FROM_RUNS;
@@ -152,25 +153,27 @@ impl GroupShared {
         }
         let (mut rows, mut bytes) = (0, 0);
         let mut key = vec![ROW_PREFIX];
-        for row in batch.rows().map_err(FlushError::Rows)? {
-            let (row_key, value) = row.map_err(FlushError::Rows)?;
+        let mut merged = batch.rows().map_err(FlushError::Rows)?;
+        while let Some(row_key) = merged.key() {
             key.truncate(1);
-            key.extend_from_slice(&row_key);
+            key.extend_from_slice(row_key);
             rows += 1;
             bytes += key.len();
             if rows % io_pause::ROWS_PER_CHECK as u64 == 0 {
                 // Honour a background I/O pause, unless commits are stalled on this flush.
                 self.tree.trees.pause.wait(|| self.budget.is_exceeded());
             }
-            match &value {
-                Some(value) => {
-                    let value = value.to_bytes();
-                    bytes += value.len();
-                    ingestion.write(key.as_slice(), &value[..])
-                }
-                None => ingestion.write_tombstone(key.as_slice()),
+            let mut write = |value: &[u8]| {
+                bytes += value.len();
+                ingestion.write(key.as_slice(), value)
+            };
+            match merged.row() {
+                RowRef::Bytes(value) => write(value),
+                RowRef::Shared(row) => write(&row.to_bytes()),
+                RowRef::Tombstone => ingestion.write_tombstone(key.as_slice()),
             }
             .map_err(FlushError::Tables)?;
+            merged.advance().map_err(FlushError::Rows)?;
         }
         ingestion.finish().map_err(FlushError::Tables)?;
         // Publish the new tables before the rows are dropped from memory.

@@ -147,7 +147,7 @@ impl Overlay {
 
 impl FlushBatch {
     /// Returns the latest version of each row in key order, including tombstones.
-    pub(crate) fn rows(&self) -> Result<Merge<'_>, StoreError> {
+    pub(crate) fn rows(&self) -> Result<Merge<Source<'_>>, StoreError> {
         Merge::new(self.layers.iter().rev().map(|layer| source(layer.sorted())).collect())
     }
 }

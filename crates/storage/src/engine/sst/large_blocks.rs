@@ -12,7 +12,7 @@ use lsm_tree::{InternalValue, SeqNo};
 use super::BlockEntry;
 
 /// The size of a large block. Its other rows take about a thousandth of that, and are not charged.
-const LARGE_BLOCK_BYTES: u32 = 2 << 20;
+pub(super) const LARGE_BLOCK_BYTES: u32 = 2 << 20;
 
 /// The size of a block that takes several milliseconds to read and checksum.
 const HUGE_BLOCK_BYTES: u32 = 6 << 20;

@@ -9,6 +9,7 @@ pub(crate) mod paced_io;
 pub(crate) mod purge;
 pub(crate) mod reader;
 pub(crate) mod row_index;
+mod run_cursor;
 pub(crate) mod run_limit;
 pub(crate) mod space_sample;
 mod table_writer;

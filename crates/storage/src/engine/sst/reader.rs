@@ -5,20 +5,21 @@
 //! one.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use lsm_tree::merge::Merger;
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{AbstractTree, AnyTree, InternalValue, SeqNo, Slice, Table, TableId};
 
 use kontiki_types::CollectBTree;
+use kontiki_values::StoreError;
 
 use super::lookup_cache::VersionId;
 use super::row_index::{AbbreviatedKeys, FirstBlock, IndexedTable, Location, RowIndexes};
+use super::run_cursor::{RangeRead, RunCursor};
 use super::space_sample::{SpaceSample, TableSample};
-use crate::engine::corruption::RetryDeadline;
 
 /// An immutable version of a tree, which keeps its tables alive. A read returns only rows with
 /// sequence numbers below the requested `seqno`.
@@ -241,52 +242,22 @@ impl Reader {
         self.runs.iter().flat_map(|run| run.tables(key))
     }
 
-    /// Returns the newest value or tombstone of each key in `from..to`, retrying transient read
-    /// errors. The tree's own iterator would step over any number of tombstones in one call.
-    pub(crate) fn range_with_retries(
-        self: Arc<Self>,
-        from: Slice,
-        to: Slice,
-        seqno: SeqNo,
-    ) -> impl Iterator<Item = lsm_tree::Result<InternalValue>> {
-        let mut items = self.versions(&from, &to);
-        let (mut last, mut deadline) = (None::<Slice>, None);
-        std::iter::from_fn(move || {
-            loop {
-                match items.next()? {
-                    Err(error)
-                        if deadline.get_or_insert_with(RetryDeadline::new).should_retry(&error) =>
-                    {
-                        // A failed iterator's state is undefined, so start a new one.
-                        items = self.versions(last.as_ref().unwrap_or(&from), &to);
-                    }
-                    Err(error) => return Some(Err(error)),
-                    Ok(InternalValue { key, .. })
-                        if key.seqno >= seqno || last.as_ref() == Some(&key.user_key) => {}
-                    Ok(item) => {
-                        (last, deadline) = (Some(item.key.user_key.clone()), None);
-                        return Some(Ok(item));
-                    }
-                }
+    /// Opens a cursor on each run, newest first, at the key `from`. The tree's own iterator would step
+    /// over any number of tombstones in one call.
+    pub(super) fn cursors<'a>(
+        &self,
+        from: &[u8],
+        read: RangeRead<'a>,
+    ) -> Result<Vec<RunCursor<'a>>, StoreError> {
+        let (read, mut cursors) = (Rc::new(read), Vec::with_capacity(self.runs.len()));
+        for Run { tables, .. } in &self.runs {
+            let first = tables.partition_point(|it| it.last_key() < from);
+            let end = tables.partition_point(|it| *it.table.metadata.key_range.min() < read.to);
+            if first < end {
+                cursors.push(RunCursor::new(&read, &tables[first..end], from)?);
             }
-        })
-    }
-
-    /// Returns all versions of the keys in `from..to`: by key, and then newest first.
-    fn versions(
-        self: &Arc<Self>,
-        from: &Slice,
-        to: &Slice,
-    ) -> impl Iterator<Item = lsm_tree::Result<InternalValue>> + use<> {
-        let runs = self.runs.iter().enumerate().map(|(run, Run { tables, .. })| {
-            let first = tables.partition_point(|it| it.last_key() < &from[..]);
-            let end = tables.partition_point(|it| it.table.metadata.key_range.min() < to);
-            let (reader, keys) = (Arc::clone(self), from.clone()..to.clone());
-            (first..end).flat_map(move |at| {
-                reader.runs[run].tables[at].range(&reader.row_indexes, keys.clone())
-            })
-        });
-        Merger::new(runs.collect())
+        }
+        Ok(cursors)
     }
 
     /// Returns the ids of all tables.

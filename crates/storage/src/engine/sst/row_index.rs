@@ -24,7 +24,7 @@ use lsm_tree::{
 };
 
 use super::BlockEntry;
-use super::large_blocks::{LargeBlock, LargeBlocks};
+use super::large_blocks::{LARGE_BLOCK_BYTES, LargeBlock, LargeBlocks};
 use super::latency_sampler::LatencySampler;
 use super::lookup_cache::LookupCache;
 
@@ -72,6 +72,24 @@ pub(super) enum FirstBlock {
     At(BlockHandle),
     /// Only the table's own index can tell.
     Unknown,
+}
+
+/// The block that a range read needs next.
+#[derive(Clone, Copy)]
+pub(super) enum BlockPosition<'a> {
+    /// The first one that may have this key or a later one.
+    Key(&'a [u8]),
+    Number(usize),
+}
+
+/// The result of [`IndexedTable::scan_block`].
+pub(super) enum ScannedBlock {
+    /// A block with its number.
+    Block(usize, DataBlock),
+    /// The table has no such block.
+    End,
+    /// The read must continue with [`IndexedTable::range`].
+    Unindexed,
 }
 
 struct RowIndex {
@@ -187,6 +205,39 @@ impl IndexedTable {
         let block = DataBlock::new(read_block(&file, block, BlockType::Data, compression)?);
         row_indexes.sampler.record(start.elapsed());
         Ok(block.point_read(key, seqno.saturating_sub(self.table.global_seqno())))
+    }
+
+    /// Loads a block for a range read, through the block cache.
+    pub(super) fn scan_block(
+        &self,
+        row_indexes: &RowIndexes,
+        position: BlockPosition<'_>,
+    ) -> lsm_tree::Result<ScannedBlock> {
+        let row_index = self.row_index.read().unwrap_or_else(PoisonError::into_inner);
+        let Some(RowIndex { blocks, .. }) = &*row_index else { return Ok(ScannedBlock::Unindexed) };
+        let numbers = match position {
+            BlockPosition::Key(key) => blocks.last_keys.find(key),
+            BlockPosition::Number(number) => Some(number..number + 1),
+        };
+        let Some(numbers) = numbers else { return Ok(ScannedBlock::Unindexed) };
+        let number = numbers.start;
+        let Some(handle) = blocks.handles(numbers).next() else { return Ok(ScannedBlock::End) };
+        drop(row_index);
+        if handle.size() >= LARGE_BLOCK_BYTES {
+            return Ok(ScannedBlock::Unindexed);
+        }
+        let cache = &self.table.cache;
+        let block = match cache.get_block(self.id, handle.offset()) {
+            Some(block) => block,
+            None => {
+                let file = self.file(&row_indexes.descriptors)?;
+                let compression = self.table.metadata.data_block_compression;
+                let block = read_block(&file, handle, BlockType::Data, compression)?;
+                cache.insert_block(self.id, handle.offset(), block.clone());
+                block
+            }
+        };
+        Ok(ScannedBlock::Block(number, DataBlock::new(block)))
     }
 
     /// Returns all versions of the keys in `keys`: by key, and then newest first.

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use kontiki_types::{CollectBTree, Index, LogId, Term};
-use kontiki_values::StoreError;
+use kontiki_values::{RowRef, StoreError};
 use kontiki_wal::disk::{Disk, RealDisk};
 use lsm_tree::config::{BlockSizePolicy, PartitioningPolicy, PinningPolicy};
 use lsm_tree::{
@@ -20,12 +20,13 @@ use super::orphans::TableWriters;
 use super::paced_io::remove_tree;
 use super::reader::{Published, Reader};
 use super::row_index::RowIndexes;
+use super::run_cursor::{RangeRead, RunCursor};
 use super::space_sample::TableSample;
 use crate::engine::Presence;
 use crate::engine::corruption::{describe, is_corruption, with_retries};
 use crate::engine::io_pause::{IoPause, PauseFilterFactory};
 use crate::engine::layout::{BLOCK_BYTES, REMOVED_SUFFIX, table_path};
-use crate::engine::merge::Source;
+use crate::engine::merge::{Cursor, Merge, Source};
 use crate::engine::table_file::TableFile;
 
 /// The key of the applied position.
@@ -297,19 +298,21 @@ impl Tree {
     /// Reads the rows and tombstones in `from..to` from a version of the tables.
     pub(crate) fn range(
         &self,
-        reader: Option<Arc<Reader>>,
+        reader: Option<&Reader>,
         from: &[u8],
         to: &[u8],
         seqno: SeqNo,
-    ) -> Source<'_> {
-        let Some(reader) = reader else { return Box::new(std::iter::empty()) };
-        let items = reader.range_with_retries(row_key(from).into(), row_key(to).into(), seqno);
-        Box::new(items.map(|item| {
-            self.trees.rows_read.fetch_add(1, Ordering::Relaxed);
-            let item = item.map_err(|error| self.read_error(&error))?;
-            let row = (!item.is_tombstone()).then(|| Bytes::copy_from_slice(&item.value).into());
-            Ok((Bytes::copy_from_slice(&item.key.user_key[1..]), row))
-        }))
+    ) -> Result<Source<'_>, StoreError> {
+        let read = RangeRead {
+            row_indexes: &self.trees.row_indexes,
+            to: row_key(to).into(),
+            seqno,
+            describe: Box::new(|error| self.read_error(error)),
+        };
+        let runs = reader.map_or(Ok(Vec::new()), |reader| reader.cursors(&row_key(from), read))?;
+        let rows = Merge::new(runs)?;
+        let count = u64::from(rows.key().is_some());
+        Ok(Box::new(Counted { rows, count, total: &self.trees.rows_read }))
     }
 
     /// Converts a read error into a `StoreError`.
@@ -345,6 +348,35 @@ impl Tree {
             RealDisk.sync_dir(parent)?;
         }
         remove_tree(tombstone_path.into(), Arc::clone(&trees.pause))
+    }
+}
+
+/// The merged runs of a range read, which adds its rows to a total.
+struct Counted<'a> {
+    rows: Merge<RunCursor<'a>>,
+    count: u64,
+    total: &'a AtomicU64,
+}
+
+impl Cursor for Counted<'_> {
+    fn key(&self) -> Option<&[u8]> {
+        self.rows.key()
+    }
+
+    fn row(&self) -> RowRef<'_> {
+        self.rows.row()
+    }
+
+    fn advance(&mut self) -> Result<(), StoreError> {
+        self.rows.advance()?;
+        self.count += u64::from(self.key().is_some());
+        Ok(())
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.total.fetch_add(self.count, Ordering::Relaxed);
     }
 }
 
