@@ -58,6 +58,9 @@ const READS_PER_CHECK: usize = 64;
 /// The reply bytes buffered before delivery.
 const ANSWER_BYTES: usize = 1 << 20;
 
+/// The same on the apply thread, whose next reads can run while the connections send these replies.
+const OFFLOADED_ANSWER_BYTES: usize = 4 << 10;
+
 /// The apply stage with its helper threads. `E` is the state engine.
 pub(crate) struct ApplyStage<E: Engine> {
     pub(crate) stage: Stage<E, RealDisk>,
@@ -262,6 +265,7 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
         }
         let (registry, deadline) = (&self.node.local.registry, self.inline_until);
         let mut answers = Vec::with_capacity(reads.len());
+        let bytes_max = if deadline.is_some() { ANSWER_BYTES } else { OFFLOADED_ANSWER_BYTES };
         let mut bytes = 0;
         let (count, mut rest) = (reads.len(), reads.into_iter());
         let reads = std::iter::from_fn(|| {
@@ -274,7 +278,7 @@ impl<E: Engine> Executor<StageRequest> for ApplyStage<E> {
             bytes += outbox::answer_bytes(&answer);
             answers.push((caller, answer));
             // Deliver large replies right away, so that full outboxes defer the remaining reads.
-            if bytes > ANSWER_BYTES {
+            if bytes > bytes_max {
                 registry.deliver(answers.drain(..));
                 bytes = 0;
             }
