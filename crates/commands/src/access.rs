@@ -139,6 +139,13 @@ pub trait Access {
         }
     }
 
+    /// Returns the cardinality of the HyperLogLog at `key`, which the command has just looked up.
+    /// The state may remember the result of `count` until the key changes.
+    fn cardinality(&self, key: &[u8], count: &dyn Fn() -> Option<u64>) -> Option<u64> {
+        let _ = key;
+        count()
+    }
+
     /// Announces the keys that the running command is about to look up, so that a coordinator can fetch
     /// them together. Other states do not advance the iterator.
     fn expect_keys(&self, keys: &mut dyn Iterator<Item = Bytes>) {

@@ -255,6 +255,10 @@ impl<S: Store> Access for QueryView<'_, S> {
         self.find(key, lookup, Extent::Partial)
     }
 
+    fn cardinality(&self, key: &[u8], count: &dyn Fn() -> Option<u64>) -> Option<u64> {
+        self.row(key)?.1.cardinality(count)
+    }
+
     fn used(&self, key: &[u8]) -> Option<Used> {
         self.key_usage.map(|uses| uses.policy_statistic(ScanPosition::of(key), self.now()))
     }

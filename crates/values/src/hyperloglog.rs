@@ -16,6 +16,10 @@
 //!
 //! The count caches the last estimate. Its top bit is set if the cache is stale.
 
+use std::borrow::Cow;
+use std::hint::select_unpredictable;
+use std::ops::Range;
+
 use bytes::Bytes;
 
 const REGISTERS: usize = 1 << INDEX_BITS;
@@ -25,6 +29,7 @@ const INDEX_BITS: u32 = 14;
 const RUN_BITS: u32 = 64 - INDEX_BITS;
 
 const HEADER_BYTES: usize = 16;
+const ENCODING_AT: usize = 4;
 const DENSE_BYTES: usize = REGISTERS * 6 / 8;
 /// The maximum size of the sparse encoding: the default of Redis' `hll-sparse-max-bytes`.
 const SPARSE_MAX: usize = 3000;
@@ -46,19 +51,9 @@ pub enum HllError {
     Corrupt,
 }
 
-/// A HyperLogLog sketch.
+/// A HyperLogLog sketch: its validated string, which is copied only if it changes.
 #[derive(Clone, Debug, PartialEq)]
-pub struct HyperLogLog {
-    header: [u8; HEADER_BYTES],
-    registers: Registers,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-enum Registers {
-    Sparse(Vec<Run>),
-    /// The packed registers as in the string, so that adding an element costs only a copy.
-    Dense(Vec<u8>),
-}
+pub struct HyperLogLog<'a>(Cow<'a, [u8]>);
 
 /// A run of adjacent registers with the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,58 +63,85 @@ struct Run {
 }
 
 impl Run {
-    fn bytes(self) -> usize {
-        if self.value == 0 && self.count > SHORT_ZEROS { 2 } else { 1 }
-    }
-}
-
-impl Default for HyperLogLog {
-    fn default() -> Self {
-        let mut header = [0; HEADER_BYTES];
-        header[..5].copy_from_slice(b"HYLL\x01");
-        let all = Run { value: 0, count: REGISTERS as u16 };
-        Self { header, registers: Registers::Sparse(vec![all]) }
-    }
-}
-
-impl HyperLogLog {
-    /// Decodes a sketch from a string value.
-    pub fn read(text: &[u8]) -> Result<Self, HllError> {
-        let (header, rest) = text.split_first_chunk::<HEADER_BYTES>().ok_or(HllError::WrongType)?;
-        let registers = match header {
-            [b'H', b'Y', b'L', b'L', 0, ..] if rest.len() == DENSE_BYTES => {
-                Registers::Dense(rest.to_vec())
-            }
-            [b'H', b'Y', b'L', b'L', 1, ..] => {
-                Registers::Sparse(decode_sparse(rest).ok_or(HllError::Corrupt)?)
-            }
-            _ => return Err(HllError::WrongType),
-        };
-        Ok(Self { header: *header, registers })
-    }
-
-    /// Encodes the sketch as a string value.
-    pub fn to_bytes(&self) -> Bytes {
-        let mut text = self.header.to_vec();
-        match &self.registers {
-            Registers::Dense(packed) => text.extend_from_slice(packed),
-            Registers::Sparse(runs) => {
-                for Run { value, count } in runs {
-                    let last = count - 1;
-                    match value {
-                        0 if *count > SHORT_ZEROS => text.extend((last | 0x4000).to_be_bytes()),
-                        0 => text.push(last as u8),
-                        value => text.push(0x80 | (value - 1) << 2 | last as u8),
-                    }
-                }
-            }
+    /// Decodes the run at the start of `text`, and returns its size too.
+    #[inline(always)]
+    fn take(text: &[u8]) -> Option<(Self, usize)> {
+        let first = *text.first()?;
+        if first >> 6 == 1 {
+            let count = u16::from_be_bytes([first & 0x3f, *text.get(1)?]) + 1;
+            return Some((Self { value: 0, count }, 2));
         }
-        text.into()
+        // Both kinds alternate at random, so a branch would be mispredicted.
+        let (value, mask) =
+            select_unpredictable(first >= 0x80, ((first >> 2 & 0x1f) + 1, 3), (0, 0x3f));
+        Some((Self { value, count: u16::from(first & mask) + 1 }, 1))
+    }
+
+    fn put(self, out: &mut Vec<u8>) {
+        let last = self.count - 1;
+        match self.value {
+            0 if self.count > SHORT_ZEROS => out.extend((last | 0x4000).to_be_bytes()),
+            0 => out.push(last as u8),
+            value => out.push(0x80 | (value - 1) << 2 | last as u8),
+        }
+    }
+}
+
+/// Iterates over the runs of a sparse string, each with its position, up to a truncated one.
+fn sparse_runs(text: &[u8]) -> impl Iterator<Item = (Run, Range<usize>)> {
+    let mut end = HEADER_BYTES;
+    std::iter::from_fn(move || {
+        let (run, bytes) = Run::take(text.get(end..)?)?;
+        end += bytes;
+        Some((run, end - bytes..end))
+    })
+}
+
+impl Default for HyperLogLog<'_> {
+    fn default() -> Self {
+        Self(Cow::Borrowed(b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7f\xff"))
+    }
+}
+
+impl<'a> HyperLogLog<'a> {
+    /// Validates a string value.
+    pub fn read(text: &'a [u8]) -> Result<Self, HllError> {
+        match text.split_first_chunk::<HEADER_BYTES>() {
+            Some(([b'H', b'Y', b'L', b'L', 0, ..], rest)) if rest.len() == DENSE_BYTES => {
+                Ok(Self(text.into()))
+            }
+            Some(([b'H', b'Y', b'L', b'L', 1, ..], _)) => Self::read_sparse(text),
+            _ => Err(HllError::WrongType),
+        }
+    }
+
+    fn read_sparse(text: &'a [u8]) -> Result<Self, HllError> {
+        let (mut registers, mut end, mut is_shortest) = (0, HEADER_BYTES, true);
+        for (run, position) in sparse_runs(text).take(REGISTERS) {
+            registers += usize::from(run.count);
+            is_shortest &= position.len() == 1 || run.count > SHORT_ZEROS;
+            end = position.end;
+        }
+        if registers != REGISTERS || end != text.len() {
+            return Err(HllError::Corrupt);
+        }
+        if is_shortest {
+            return Ok(Self(text.into()));
+        }
+        // Only a handmade string has a short run in two bytes. A write stores it in one.
+        let mut shortest = text[..HEADER_BYTES].to_vec();
+        sparse_runs(text).for_each(|(run, _)| run.put(&mut shortest));
+        Ok(Self(shortest.into()))
+    }
+
+    /// Returns the sketch as a string value.
+    pub fn into_bytes(self) -> Bytes {
+        self.0.into_owned().into()
     }
 
     /// Returns whether the sketch uses the sparse encoding.
     pub fn is_sparse(&self) -> bool {
-        matches!(self.registers, Registers::Sparse(_))
+        self.0[ENCODING_AT] == 1
     }
 
     /// Adds an element. Returns whether a register changed.
@@ -139,84 +161,80 @@ impl HyperLogLog {
 
     /// Marks the cached estimate as stale.
     pub fn invalidate_cache(&mut self) {
-        self.header[HEADER_BYTES - 1] |= 0x80;
+        self.0.to_mut()[HEADER_BYTES - 1] |= 0x80;
     }
 
     /// Converts the sketch to the dense encoding.
     pub fn make_dense(&mut self) {
-        if let Registers::Sparse(_) = &self.registers {
-            self.registers = Registers::Dense(pack_dense(&self.values()));
-            self.header[4] = 0;
+        if self.is_sparse() {
+            let mut text = [&self.0[..HEADER_BYTES], &pack_dense(&self.values())].concat();
+            text[ENCODING_AT] = 0;
+            self.0 = text.into();
         }
     }
 
     /// Returns the value of each register.
     pub fn values(&self) -> Vec<u8> {
-        match &self.registers {
-            Registers::Dense(packed) => unpack_dense(packed),
-            Registers::Sparse(runs) => runs
-                .iter()
-                .flat_map(|run| std::iter::repeat_n(run.value, usize::from(run.count)))
-                .collect(),
-        }
+        let mut values = Vec::new();
+        self.merge_into(&mut values);
+        values
     }
 
     /// Merges this sketch into the register values in `values`, keeping the maximum of each.
     pub fn merge_into(&self, values: &mut Vec<u8>) {
         values.resize(REGISTERS, 0);
         let raise = |value: &mut u8, other: u8| *value = (*value).max(other);
-        match &self.registers {
-            Registers::Dense(packed) => {
-                for (registers, bytes) in
-                    values.as_chunks_mut::<4>().0.iter_mut().zip(packed.as_chunks::<3>().0)
-                {
-                    let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
-                    for (nth, value) in registers.iter_mut().enumerate() {
-                        raise(value, (bits >> (6 * nth) & 0x3f) as u8);
-                    }
-                }
+        let Some(runs) = self.runs() else {
+            for (four, others) in values.as_chunks_mut::<4>().0.iter_mut().zip(self.dense_values())
+            {
+                four.iter_mut().zip(others).for_each(|(value, other)| raise(value, other));
             }
-            Registers::Sparse(runs) => {
-                let mut start = 0;
-                for run in runs {
-                    let count = usize::from(run.count);
-                    if run.value > 0 {
-                        let covered = values.iter_mut().skip(start).take(count);
-                        covered.for_each(|value| raise(value, run.value));
-                    }
-                    start += count;
-                }
+            return;
+        };
+        let mut start = 0;
+        for (value, count) in runs {
+            let end = start + usize::from(count);
+            if value > 0 {
+                values[start..end].iter_mut().for_each(|it| raise(it, value));
             }
+            start = end;
         }
     }
 
     /// Returns the runs of a sparse sketch as (value, length), or `None` if it is dense.
     pub fn runs(&self) -> Option<impl Iterator<Item = (u8, u16)>> {
-        match &self.registers {
-            Registers::Sparse(runs) => Some(runs.iter().map(|run| (run.value, run.count))),
-            Registers::Dense(_) => None,
-        }
+        self.is_sparse().then(|| sparse_runs(&self.0).map(|(run, _)| (run.value, run.count)))
+    }
+
+    /// Returns the registers of a dense sketch, four at a time.
+    fn dense_values(&self) -> impl Iterator<Item = [u8; 4]> {
+        self.0[HEADER_BYTES..].as_chunks().0.iter().map(|&[low, middle, high]| {
+            let bits = u32::from_le_bytes([low, middle, high, 0]);
+            [0, 6, 12, 18].map(|shift| (bits >> shift & 0x3f) as u8)
+        })
     }
 
     /// Returns the estimated cardinality, from the cache if it is valid.
     pub fn count(&self) -> u64 {
-        let cached = u64::from_le_bytes(*self.header.last_chunk().unwrap_or(&[0xff; 8]));
-        if cached >> 63 == 0 { cached } else { estimate(&self.values()) }
+        let cached = u64::from_le_bytes(*self.0[..HEADER_BYTES].last_chunk().unwrap_or(&[0xff; 8]));
+        match self.runs() {
+            _ if cached >> 63 == 0 => cached,
+            None => estimate_from(histogram(self.dense_values())),
+            Some(runs) => {
+                let mut histogram = [0; 64];
+                runs.for_each(|(value, count)| histogram[usize::from(value)] += u32::from(count));
+                estimate_from(histogram)
+            }
+        }
     }
 
     /// Raises a register to at least `value`. Returns whether it changed.
     fn raise(&mut self, at: usize, value: u8) -> bool {
-        let has_changed = match &mut self.registers {
-            Registers::Dense(packed) => raise_dense(packed, at, value),
-            Registers::Sparse(runs) => match raise_sparse(runs, at, value) {
-                SparseUpdate::Unchanged => false,
-                SparseUpdate::Updated => true,
-                SparseUpdate::NeedsDense => {
-                    self.make_dense();
-                    return self.raise(at, value);
-                }
-            },
-        };
+        let in_sparse = self.is_sparse().then(|| raise_sparse(&mut self.0, at, value)).flatten();
+        let has_changed = in_sparse.unwrap_or_else(|| {
+            self.make_dense();
+            raise_dense(&mut self.0, at, value)
+        });
         if has_changed {
             self.invalidate_cache();
         }
@@ -224,26 +242,22 @@ impl HyperLogLog {
     }
 }
 
-enum SparseUpdate {
-    Unchanged,
-    Updated,
-    NeedsDense,
-}
-
-/// Raises a sparse register. Splits and merges runs exactly as Redis does, so that the strings are
-/// identical.
-fn raise_sparse(runs: &mut Vec<Run>, register: usize, value: u8) -> SparseUpdate {
+/// Raises a sparse register, and returns whether it changed, or `None` if that needs the dense
+/// encoding. Splits and merges runs exactly as Redis does, so that the strings are identical.
+fn raise_sparse(text: &mut Cow<'_, [u8]>, register: usize, value: u8) -> Option<bool> {
     if value > VALUE_MAX {
-        return SparseUpdate::NeedsDense;
+        return None;
     }
-    let (mut at, mut first) = (0, 0);
-    while first + usize::from(runs[at].count) <= register {
-        first += usize::from(runs[at].count);
-        at += 1;
-    }
-    let old = runs[at];
+    let (mut first, mut previous) = (0, HEADER_BYTES);
+    let (old, position) = sparse_runs(text).find(|(run, position)| {
+        let next = first + usize::from(run.count);
+        if next <= register {
+            (first, previous) = (next, position.start);
+        }
+        next > register
+    })?;
     if old.value >= value {
-        return SparseUpdate::Unchanged;
+        return Some(false);
     }
     let before = (register - first) as u16;
     let parts = [
@@ -251,65 +265,43 @@ fn raise_sparse(runs: &mut Vec<Run>, register: usize, value: u8) -> SparseUpdate
         Run { value, count: 1 },
         Run { count: old.count - before - 1, ..old },
     ];
-    let parts = parts.into_iter().filter(|run| run.count > 0);
-    let growth = parts.clone().map(Run::bytes).sum::<usize>().saturating_sub(old.bytes());
-    let bytes = HEADER_BYTES + runs.iter().map(|run| run.bytes()).sum::<usize>();
-    if growth > 0 && bytes + growth > SPARSE_MAX {
-        return SparseUpdate::NeedsDense;
+    let mut encoded = Vec::new();
+    parts.into_iter().filter(|run| run.count > 0).for_each(|run| run.put(&mut encoded));
+    let growth = encoded.len().saturating_sub(position.len());
+    if growth > 0 && text.len() + growth > SPARSE_MAX {
+        return None;
     }
-    runs.splice(at..=at, parts);
-    merge_runs(runs, at.saturating_sub(1));
-    SparseUpdate::Updated
+    *text = [&text[..position.start], &encoded, &text[position.end..]].concat().into();
+    merge_runs(text.to_mut(), previous);
+    Some(true)
 }
 
-/// Merges adjacent runs with the same value, starting at `at`. Five steps cover the runs that one
-/// update can split.
-fn merge_runs(runs: &mut Vec<Run>, mut at: usize) {
+/// Merges adjacent runs with the same value, starting at the byte `at`. Five steps cover the runs that
+/// one update can split.
+fn merge_runs(text: &mut Vec<u8>, mut at: usize) {
     const STEPS: usize = 5;
     for _ in 0..STEPS {
-        let (Some(run), Some(next)) = (runs.get(at), runs.get(at + 1)) else { return };
-        let count = run.count + next.count;
-        if run.value > 0 && run.value == next.value && count <= VALUES_MAX {
-            runs[at].count = count;
-            runs.remove(at + 1);
+        let Some((run, bytes)) = Run::take(&text[at..]) else { return };
+        let Some((next, _)) = Run::take(&text[at + bytes..]) else { return };
+        if run.value > 0 && run.value == next.value && run.count + next.count <= VALUES_MAX {
+            // The length is in the low bits.
+            text[at] += next.count as u8;
+            text.remove(at + 1);
         } else {
-            at += 1;
+            at += bytes;
         }
     }
-}
-
-/// Decodes the sparse encoding. Returns `None` unless the runs cover exactly all registers.
-fn decode_sparse(mut text: &[u8]) -> Option<Vec<Run>> {
-    let (mut runs, mut registers) = (Vec::new(), 0);
-    while let Some((first, rest)) = text.split_first() {
-        text = rest;
-        let run = match first {
-            0x80.. => Run { value: (first >> 2 & 0x1f) + 1, count: u16::from(first & 3) + 1 },
-            0x40.. => {
-                let (second, rest) = text.split_first()?;
-                text = rest;
-                Run { value: 0, count: u16::from_be_bytes([first & 0x3f, *second]) + 1 }
-            }
-            _ => Run { value: 0, count: u16::from(*first) + 1 },
-        };
-        registers += usize::from(run.count);
-        if registers > REGISTERS {
-            return None;
-        }
-        runs.push(run);
-    }
-    (registers == REGISTERS).then_some(runs)
 }
 
 /// Raises a dense register to at least `value`. Returns whether it changed.
-fn raise_dense(packed: &mut [u8], register: usize, value: u8) -> bool {
-    let (offset, shift) = (register / 4 * 3, register % 4 * 6);
-    let bytes = &mut packed[offset..offset + 3];
+fn raise_dense(text: &mut Cow<'_, [u8]>, register: usize, value: u8) -> bool {
+    let (offset, shift) = (HEADER_BYTES + register / 4 * 3, register % 4 * 6);
+    let bytes = &text[offset..offset + 3];
     let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
     let is_lower = (bits >> shift & 0x3f) < u32::from(value);
     if is_lower {
         let bits = bits & !(0x3f << shift) | u32::from(value) << shift;
-        bytes.copy_from_slice(&bits.to_le_bytes()[..3]);
+        text.to_mut()[offset..offset + 3].copy_from_slice(&bits.to_le_bytes()[..3]);
     }
     is_lower
 }
@@ -322,21 +314,26 @@ fn pack_dense(values: &[u8]) -> Vec<u8> {
     values.as_chunks::<4>().0.iter().flat_map(three).collect()
 }
 
-fn unpack_dense(dense: &[u8]) -> Vec<u8> {
-    let four = |bytes: &[u8; 3]| {
-        let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
-        [0, 6, 12, 18].map(|shift| (bits >> shift & 0x3f) as u8)
-    };
-    dense.as_chunks::<3>().0.iter().flat_map(four).collect()
+/// Counts the registers with each value. Neighbours are often equal, so each of four has its own
+/// counters, and need not wait for the previous increment.
+fn histogram(registers: impl Iterator<Item = [u8; 4]>) -> [u32; 64] {
+    let mut counters = [[0; 64]; 4];
+    for four in registers {
+        counters.iter_mut().zip(four).for_each(|(it, value)| it[usize::from(value & 0x3f)] += 1);
+    }
+    std::array::from_fn(|value| counters.iter().map(|it| it[value]).sum())
 }
 
-/// Estimates the cardinality from register values. An empty slice yields 0.
+/// Estimates the cardinality from the values of all registers. An empty slice yields 0.
 pub fn estimate(values: &[u8]) -> u64 {
+    let mut histogram = histogram(values.as_chunks().0.iter().copied());
+    histogram[0] += (REGISTERS - values.len()) as u32;
+    estimate_from(histogram)
+}
+
+fn estimate_from(histogram: [u32; 64]) -> u64 {
     const HALF_OVER_LN_2: f64 = 0.721_347_520_444_481_7;
     const M: f64 = REGISTERS as f64;
-    let mut histogram = [0_u32; 64];
-    histogram[0] = (REGISTERS - values.len()) as u32;
-    values.iter().for_each(|value| histogram[usize::from(value & 0x3f)] += 1);
     let runs = RUN_BITS as usize;
     let mut sum = M * tau((M - f64::from(histogram[runs + 1])) / M);
     for histogram in histogram[1..=runs].iter().rev() {
@@ -415,7 +412,8 @@ mod tests {
                 assert_eq!(sparse.count(), dense.count());
                 assert_eq!(sparse.is_sparse(), number <= 1000);
                 for sketch in [&sparse, &dense] {
-                    assert_eq!(&HyperLogLog::read(&sketch.to_bytes()).unwrap(), sketch);
+                    assert_eq!(sketch.count(), estimate(&sketch.values()));
+                    assert_eq!(&HyperLogLog::read(&sketch.clone().into_bytes()).unwrap(), sketch);
                 }
             }
         }
@@ -423,16 +421,22 @@ mod tests {
 
     #[test]
     fn rejects_invalid_strings() {
-        let text = HyperLogLog::default().to_bytes();
+        let text = HyperLogLog::default().into_bytes();
         assert_eq!(&text[HEADER_BYTES..], b"\x7f\xff");
         for end in 0..HEADER_BYTES {
             assert_eq!(HyperLogLog::read(&text[..end]), Err(HllError::WrongType));
         }
-        let with =
-            |registers: &[u8]| HyperLogLog::read(&[&text[..HEADER_BYTES], registers].concat());
+        let with = |registers: &[u8]| {
+            HyperLogLog::read(&[&text[..HEADER_BYTES], registers].concat()).map(|it| it.values())
+        };
         for registers in [&b""[..], b"\x7f", b"\x7f\xfe", b"\x7f\xff\0", b"\x7f\xff\x80"] {
             assert_eq!(with(registers), Err(HllError::Corrupt));
         }
-        assert_eq!(with(b"\x7f\xfe\x80").unwrap().values().last(), Some(&1));
+        assert_eq!(with(b"\x7f\xfe\x80").unwrap().last(), Some(&1));
+        let longer = [&text[..HEADER_BYTES], b"\x40\x00\x7f\xfe"].concat();
+        assert_eq!(
+            HyperLogLog::read(&longer).unwrap().into_bytes()[HEADER_BYTES..],
+            *b"\0\x7f\xfe"
+        );
     }
 }

@@ -32,7 +32,7 @@ command! {
 }
 
 /// Decodes the HyperLogLog in a string value.
-fn decode(record: &Record<Bytes>) -> Result<HyperLogLog, Reply> {
+fn decode(record: &Record<Bytes>) -> Result<HyperLogLog<'_>, Reply> {
     HyperLogLog::read(&record.value).map_err(|error| {
         error::fixed(match error {
             HllError::WrongType => error::NO_HYPERLOGLOG,
@@ -51,7 +51,7 @@ impl WriteCommand for PfAdd {
         }
         if has_changed {
             sketch.invalidate_cache();
-            state.put(&self.key, sketch.to_bytes(), record.and_then(|record| record.expires));
+            state.put(&self.key, sketch.into_bytes(), record.as_ref().and_then(|it| it.expires));
             state.notify(EventClass::String, "pfadd", &self.key);
         }
         Ok(Reply::Integer(i64::from(has_changed)))
@@ -77,15 +77,19 @@ command! {
 
 impl ReadCommand for PfCount {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let sketch = |key| look_up_string(state, key)?.as_ref().map(decode).transpose();
         state.meter().work(self.keys.len() as u64 * MERGE_STEPS)?;
         if let [key] = &self.keys[..] {
-            return Ok(count_reply(sketch(key)?.map_or(0, |sketch| sketch.count())));
+            let Some(record) = look_up_string(state, key)? else { return Ok(count_reply(0)) };
+            let count = || decode(&record).map(|sketch| sketch.count());
+            return state
+                .cardinality(key, &|| count().ok())
+                .map_or_else(count, Ok)
+                .map(count_reply);
         }
         let mut values = Vec::new();
         for key in distinct(&self.keys) {
-            if let Some(sketch) = sketch(key)? {
-                sketch.merge_into(&mut values);
+            if let Some(record) = look_up_string(state, key)? {
+                decode(&record)?.merge_into(&mut values);
             }
         }
         Ok(count_reply(estimate(&values)))
@@ -135,7 +139,7 @@ impl WriteCommand for PfMerge {
             sketch.make_dense();
         }
         sketch.merge(&values);
-        state.put(&self.to, sketch.to_bytes(), record.and_then(|record| record.expires));
+        state.put(&self.to, sketch.into_bytes(), record.as_ref().and_then(|it| it.expires));
         state.notify(EventClass::String, "pfadd", &self.to);
         Ok(Reply::Ok)
     }
@@ -203,15 +207,15 @@ fn parse_debug(args: &Args<'_>) -> Result<Parsed, Reply> {
     Ok(PfDebug { key, question }.into())
 }
 
-/// Returns the HyperLogLog that PFDEBUG inspects. The key must exist.
-fn load_for_debug(state: &dyn Access, key: &[u8]) -> Result<(HyperLogLog, Record<Bytes>), Reply> {
-    let record = get_string(state, key)?.ok_or_else(|| error::fixed(error::NO_SPECIFIED_KEY))?;
-    Ok((decode(&record)?, record))
+/// Returns the string that PFDEBUG inspects. The key must exist.
+fn load_for_debug(state: &dyn Access, key: &[u8]) -> Result<Record<Bytes>, Reply> {
+    get_string(state, key)?.ok_or_else(|| error::fixed(error::NO_SPECIFIED_KEY))
 }
 
 impl ReadCommand for PfDebug {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let (sketch, _) = load_for_debug(state, &self.key)?;
+        let record = load_for_debug(state, &self.key)?;
+        let sketch = decode(&record)?;
         Ok(match &self.question {
             PfQuestion::Runs => {
                 let runs = sketch.runs().ok_or_else(|| error::fixed(error::NOT_SPARSE))?;
@@ -231,11 +235,12 @@ impl ReadCommand for PfDebug {
 
 impl WriteCommand for PfToDense {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (mut sketch, record) = load_for_debug(state, &self.key)?;
+        let record = load_for_debug(state, &self.key)?;
+        let mut sketch = decode(&record)?;
         let is_sparse = sketch.is_sparse();
         if is_sparse {
             sketch.make_dense();
-            state.put(&self.key, sketch.to_bytes(), record.expires);
+            state.put(&self.key, sketch.clone().into_bytes(), record.expires);
         }
         let register = |value: u8| Reply::Integer(value.into());
         Ok(match self.shows_registers {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_commands::{Proposal, command};
-use kontiki_kv::Machine;
+use kontiki_kv::{Machine, QueryAnswer};
 use kontiki_types::{Index, LogId, LogTime, Term};
 use kontiki_values::store::{TableLimits, TableUsage};
 use kontiki_values::{MemStore, MemView, PageRows, Row, Store, StoreError, WriteSet};
@@ -166,6 +166,31 @@ fn paged_collections_match_write_through() {
             machine = disturb(machine, &mut random);
         }
         check_stored(machine, &reference, seed);
+    }
+}
+
+/// The count of a union is never cached.
+#[test]
+fn cached_cardinalities_follow_their_keys() {
+    let (mut random, mut reference) = (Random::new(1), Group::upgraded());
+    let mut machine = open(MemStore::new(), &mut random);
+    for step in 0..200 {
+        let (key, other) = [("{a}0", "{a}1"), ("{a}1", "{a}0")][random.below(2) as usize];
+        let elements: String = (0..random.below(900)).map(|it| format!(" {step}-{it}")).collect();
+        reference.run(&match random.below(12) {
+            0 => format!("DEL {key}"),
+            1 => format!("RENAME {other} {key}"),
+            2 => format!("PFMERGE {key} {other}"),
+            3 => format!("SETRANGE {key} {} x", 16 + random.below(500)),
+            _ => format!("PFADD {key}{elements}"),
+        });
+        catch_up(&mut machine, &reference);
+        for key in [key, other, key] {
+            let expected = QueryAnswer::Reply(reference.query(&format!("PFCOUNT {key} {key}")));
+            let count = machine.query(&read(&format!("PFCOUNT {key}")), LogTime(0)).unwrap();
+            assert_eq!(count, expected, "step {step}");
+        }
+        machine = disturb(machine, &mut random);
     }
 }
 
