@@ -18,6 +18,9 @@ use crate::state::overlay::WARMED_KEYS_MAX;
 /// The fewest keys for which overlapping the misses pays for hashing each key twice.
 const WARMED_KEYS_MIN: usize = 3;
 
+/// The most keys whose rows can be expected to stay in the caches until they are used.
+const CACHED_KEYS_MAX: usize = 8 * WARMED_KEYS_MAX;
+
 /// The use of the keys. A write also looks up the dirty list.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Intent {
@@ -42,14 +45,14 @@ impl<S: Store> Machine<S> {
         each_key: impl FnOnce(&mut dyn FnMut(&'a Bytes)),
         intent: Intent,
     ) {
-        let mut keys = SmallVec::<&[u8], WARMED_KEYS_MAX>::new();
+        let mut keys = SmallVec::<&[u8], CACHED_KEYS_MAX>::new();
         each_key(&mut |key| {
-            if keys.len() < WARMED_KEYS_MAX {
+            if keys.len() < CACHED_KEYS_MAX {
                 keys.push(key);
             }
         });
-        if keys.len() >= WARMED_KEYS_MIN {
-            self.warm_keys(&keys, intent);
+        for chunk in keys.chunks(WARMED_KEYS_MAX).filter(|it| it.len() >= WARMED_KEYS_MIN) {
+            self.warm_keys(chunk, intent);
         }
     }
 

@@ -88,12 +88,17 @@ impl KeyedRow {
         }
     }
 
-    /// Loads the row into the CPU's caches, or only its key if it is not packed.
+    /// Loads the row into the CPU's caches, or only its key and header if it is not packed.
     #[inline]
     pub fn warm(&self) {
         let bytes: &[u8] = match &self.0 {
             Repr::Packed(bytes) => bytes,
-            Repr::Separate(separate) => &separate.key,
+            Repr::Separate(separate) => {
+                if let Some(Row::Bytes(row)) = &separate.row {
+                    std::hint::black_box(row.first().copied());
+                }
+                &separate.key
+            }
         };
         let byte = |at: usize| bytes.get(at).copied().unwrap_or(0);
         std::hint::black_box(byte(0) ^ byte(bytes.len() / 2) ^ byte(bytes.len().wrapping_sub(1)));
