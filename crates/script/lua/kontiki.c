@@ -44,6 +44,8 @@ typedef struct {
 KONTIKI_LOCAL const kontiki_Host *kontiki_host;
 KONTIKI_LOCAL ptrdiff_t kontiki_fuel;
 KONTIKI_LOCAL int kontiki_is_unrefused;
+KONTIKI_LOCAL int kontiki_is_infallible;
+KONTIKI_LOCAL int kontiki_owes_step;
 
 void kontiki_attach(const kontiki_Host *host) {
   kontiki_host = host;
@@ -110,7 +112,8 @@ static int kontiki_fits(lua_State *L, size_t growth) {
  * allocations succeed: `mlua` makes some outside protected calls, and the error needs some.
  */
 static void kontiki_reserve(lua_State *L, size_t growth) {
-  if (!kontiki_fits(L, growth) && growth >= 64 * 1024 && !kontiki_is_unrefused)
+  if (!kontiki_fits(L, growth) && growth >= 64 * 1024 && !kontiki_is_unrefused &&
+      !kontiki_is_infallible)
     luaD_throw(L, LUA_ERRMEM);
 }
 
@@ -121,6 +124,23 @@ static int kontiki_run_unrefused(lua_State *L, Pfunc function, void *argument) {
   status = luaD_rawrunprotected(L, function, argument);
   kontiki_is_unrefused = 0;
   return status == 0;
+}
+
+/*
+ * Begins a section whose allocations raise no error: they count but succeed, and the collector, which
+ * may call finalizers, waits. Returns 0 instead while the collector has to catch up.
+ */
+int kontiki_begin_infallible(void) {
+  if (kontiki_owes_step || kontiki_is_infallible) return 0;
+  return kontiki_is_infallible = 1;
+}
+
+void kontiki_end_infallible(void) {
+  kontiki_is_infallible = 0;
+}
+
+static int kontiki_postpones_step(void) {
+  return kontiki_owes_step = kontiki_is_infallible;
 }
 
 /*

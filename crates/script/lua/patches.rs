@@ -171,6 +171,7 @@ fn memory() -> Vec<Patch> {
             "(luaD_rawrunprotected(L, &growstack, &size) == 0)",
             "kontiki_run_unrefused(L, &growstack, &size)",
         ),
+        after("lgc.c", "void luaC_step (lua_State *L) {", "if (kontiki_postpones_step()) return;"),
         // A step does the same work after one large allocation as after a small one, so garbage
         // made of large strings outruns the collector. Make the work proportional.
         replace(

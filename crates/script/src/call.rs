@@ -1,24 +1,26 @@
-//! `redis.call`: converts a script's arguments to a command, executes it, and converts the reply.
+//! `redis.call`: executes a script's command, and converts the reply.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kontiki_commands::budget::reply_weight;
 use kontiki_commands::command::users::User;
 use kontiki_commands::command::wait_reply;
 use kontiki_commands::table::{Entry, Flag, help, lookup, parse_resolved};
 use kontiki_commands::{Access as _, Emitted, Speculation};
 use kontiki_types::SplitMix64;
 use kontiki_types::{DATABASES, split_key};
-use kontiki_values::{Reply, Rules};
-use mlua::{Function, Lua, MultiValue, Result, Value};
+use kontiki_values::Reply;
+use mlua::{Function, Lua, Result, Value};
 
+use crate::call_arguments::CallArguments;
 use crate::convert::{Protocol, error, to_lua};
 use crate::current::CurrentSpeculation;
 use crate::failure::{Failure, truncate_message};
 use crate::memory::Charge;
-use crate::numbers;
+use crate::vm;
 use crate::watchdog::{Stop, Watchdog};
 
 /// The context in which a script's commands execute.
@@ -40,9 +42,9 @@ impl CallContext {
     /// Creates `redis.call`, or `redis.pcall` unless `raises` is set.
     pub(crate) fn lua_function(self: &Rc<Self>, lua: &Lua, raises: bool) -> Result<Function> {
         let calls = Rc::clone(self);
-        lua.create_function(move |lua, args: MultiValue| {
+        lua.create_function(move |lua, args: CallArguments| {
             let called = calls.speculation.with(|speculation| {
-                let value = calls.call(lua, &args, speculation, raises);
+                let value = calls.call(lua, args, speculation, raises);
                 // After a conflict, the script would continue with inconsistent data.
                 if speculation.must_retry() {
                     Err(calls.watchdog.stop(Stop::With(Bytes::new())))
@@ -61,7 +63,7 @@ impl CallContext {
     fn call(
         &self,
         lua: &Lua,
-        args: &MultiValue,
+        args: CallArguments,
         speculation: &mut Speculation<'_>,
         raises: bool,
     ) -> Result<Value> {
@@ -70,7 +72,7 @@ impl CallContext {
         self.watchdog.check()?;
         let mut charge = Charge::new(lua, &self.watchdog);
         let effects = speculation.effect_count();
-        let (reply, was_counted) = match copy_args(args, &mut charge, speculation.rules())? {
+        let (reply, was_counted) = match args.copy(&mut charge, speculation.rules())? {
             Ok(argv) => (self.execute(&argv, speculation)?, true),
             Err(refusal) => (error(refusal.as_bytes()), false),
         };
@@ -86,7 +88,12 @@ impl CallContext {
                 truncate_message(text),
             ))));
         }
-        let value = to_lua(lua, &self.watchdog, &reply, self.protocol.get(), speculation.rules())?;
+        let (protocol, rules) = (self.protocol.get(), speculation.rules());
+        let convert = || to_lua(lua, &self.watchdog, &reply, protocol, rules);
+        let value = match reply {
+            Reply::Integer(_) | Reply::Nil => convert()?,
+            _ => vm::build(lua, reply_weight(&reply) as usize, convert)?,
+        };
         if let (Reply::Error(_), Value::Table(table)) = (&reply, &value)
             && was_counted
         {
@@ -191,43 +198,6 @@ impl CallContext {
         let seed = self.seed.replace(self.seed.get().wrapping_add(SplitMix64::GAMMA));
         SplitMix64::new(seed).number()
     }
-}
-
-/// Copies a command's arguments out of Lua. The inner error is the reply for invalid arguments.
-///
-/// # Errors
-/// The script was stopped.
-pub(crate) fn copy_args(
-    args: &MultiValue,
-    charge: &mut Charge<'_>,
-    rules: Rules,
-) -> Result<std::result::Result<Vec<Bytes>, &'static str>> {
-    if args.is_empty() {
-        return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
-    }
-    charge.add_output(args.len() * size_of::<Bytes>())?;
-    let mut words = Vec::with_capacity(args.len());
-    for arg in args {
-        match arg {
-            Value::String(text) => {
-                let text = text.as_bytes();
-                charge.add_output(text.len())?;
-                words.push(Bytes::copy_from_slice(&text));
-            }
-            Value::Integer(number) if number.unsigned_abs() < 1 << 53 => {
-                words.push(number.to_string().into())
-            }
-            Value::Integer(number) => {
-                words.push(numbers::format_argument(*number as f64, rules).into())
-            }
-            Value::Number(number) => words.push(numbers::format_argument(*number, rules).into()),
-            _ => {}
-        }
-    }
-    if words.len() < args.len() {
-        return Ok(Err("ERR Lua redis lib command arguments must be strings or integers"));
-    }
-    Ok(Ok(words))
 }
 
 /// Looks up the command, and checks its arity and that scripts may call it.

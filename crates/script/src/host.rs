@@ -9,7 +9,8 @@ use kontiki_values::Rules;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
 use crate::Watchdog;
-use crate::call::{CallContext, copy_args};
+use crate::call::CallContext;
+use crate::call_arguments::CallArguments;
 use crate::convert::Protocol;
 use crate::failure::{Failure, SANDBOX, describe, reply_error, truncate_message, unwrap_failure};
 use crate::libraries::{self, Settings};
@@ -92,14 +93,14 @@ fn build_redis_table(lua: &Lua, calls: &Rc<CallContext>) -> Result<Table> {
     };
     redis.raw_set("set_repl", lua.create_function(set)?)?;
     let (user, watchdog) = (Rc::clone(&calls.user), Rc::clone(&calls.watchdog));
-    let check = move |lua: &Lua, args: MultiValue| {
+    let check = move |lua: &Lua, args: CallArguments| {
         if args.is_empty() {
             return Err(reply_error(
                 "ERR Please specify at least one argument for this redis.acl_check_cmd() call",
             ));
         }
         let mut charge = Charge::new(lua, &watchdog);
-        let words = copy_args(&args, &mut charge, Rules::NEWEST)?.unwrap_or_default();
+        let words = args.copy(&mut charge, Rules::NEWEST)?.unwrap_or_default();
         let Some(entry) = CommandId::of(&words).map(CommandId::entry) else {
             return Err(reply_error("ERR Invalid command passed to redis.acl_check_cmd()"));
         };

@@ -10,10 +10,11 @@
 //! - A stopped script executes no further instruction, so its error handlers cannot keep it alive.
 //! - All work and memory that a script causes in this crate count against its limits, both in Lua
 //!   (`lua/patches.rs`) and in Rust. Every loop spends fuel, and every copy of a script's values is
-//!   charged before it is made. Only small `KEYS` and `ARGV` are counted afterwards (`arguments.rs`).
+//!   charged before it is made. Only small Lua values may briefly exceed the limit (`vm::build`).
 
 mod arguments;
 mod call;
+mod call_arguments;
 mod convert;
 mod current;
 mod digests;
@@ -290,9 +291,8 @@ impl Engine {
         }
         self.settings.reset(self.calls.random());
         let (Self { lua, watchdog, .. }, &Invocation { keys, args, .. }) = (self, invocation);
-        let small = arguments::build_if_small(lua, watchdog, keys, args);
         let (result, stop) = watchdog.run(invocation.call, || {
-            let tables = small.unwrap_or_else(|| arguments::build(lua, watchdog, keys, args))?;
+            let tables = arguments::build(lua, watchdog, keys, args)?;
             self.execute(invocation, tables, speculation)
         });
         let stop = match stop {

@@ -2,7 +2,7 @@
 
 use mlua::{Lua, LuaString, Result};
 
-use crate::vm::BYTES_PER_FUEL;
+use crate::vm::{self, BYTES_PER_FUEL};
 use crate::watchdog::Watchdog;
 
 /// The weight of bytes that leave the interpreter: commands, messages and the reply. Each is copied
@@ -79,7 +79,8 @@ impl<'a> Buffer<'a> {
 
     /// Copies the contents into a Lua string.
     pub(crate) fn finish(self) -> Result<LuaString> {
-        self.charge.lua.create_string(&self.bytes)
+        let lua = self.charge.lua;
+        vm::build(lua, self.bytes.len(), || lua.create_string(&self.bytes))
     }
 
     #[inline]

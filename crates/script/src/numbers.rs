@@ -1,6 +1,6 @@
 //! C-compatible number formatting and integer conversion.
 
-use kontiki_commands::command::format_double;
+use kontiki_commands::command::{format_double, whole_double};
 use kontiki_values::Rules;
 
 /// Formats a number that a script passes to a command.
@@ -27,6 +27,11 @@ pub(crate) fn format(number: f64, digits: usize) -> String {
         return if number < 0.0 { "-inf" } else { "inf" }.to_owned();
     }
     let digits = digits.max(1);
+    if let Some(integer) = whole_double(number)
+        && integer.unsigned_abs().checked_ilog10().is_none_or(|log| (log as usize) < digits)
+    {
+        return integer.to_string();
+    }
     let scientific = format!("{number:.*e}", digits - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or_default();
@@ -71,6 +76,9 @@ mod tests {
             (-1.5e-5, 17, "-1.5e-05"),
             (0.0001, 17, "0.0001"),
             (1e15, 14, "1e+15"),
+            (1e14, 14, "1e+14"),
+            (-99_999_999_999_999.0, 14, "-99999999999999"),
+            (0.0, 1, "0"),
             (12_345_678_901_234_567_890.0, 14, "1.2345678901235e+19"),
             (1.0 / 3.0, 14, "0.33333333333333"),
             (-0.0, 14, "-0"),

@@ -40,6 +40,8 @@ struct Host {
 
 unsafe extern "C" {
     fn kontiki_attach(host: *const Host);
+    safe fn kontiki_begin_infallible() -> c_int;
+    safe fn kontiki_end_infallible();
     safe fn kontiki_refuel(fuel: isize);
     safe fn kontiki_spend(fuel: isize) -> isize;
 }
@@ -80,6 +82,37 @@ pub(crate) fn metered<L: Limits, T>(limits: &L, work: impl FnOnce() -> T) -> T {
     let _detach = Detach;
     // SAFETY: the pointer is thread-local, and `_detach` clears it before `host` is dropped.
     unsafe { kontiki_attach(&raw const host) };
+    work()
+}
+
+/// The most bytes of input for which [`build`] omits the protected calls. They make too few table
+/// entries for a rehash to be interrupted.
+const SMALL_INPUT_BYTES: usize = 8 << 10;
+
+/// Runs `work`, which builds new strings and tables from `input_bytes` of input, and calls no Lua
+/// function.
+///
+/// Under the limits any allocation may fail, so `mlua` wraps each in a protected call that costs more
+/// than the allocation. For a small input, the VM instead stops the script afterwards.
+pub(crate) fn build<T>(
+    lua: &Lua,
+    input_bytes: usize,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    struct Section<'a>(&'a Lua, Result<usize>);
+
+    impl Drop for Section<'_> {
+        fn drop(&mut self) {
+            if let Ok(limit) = self.1 {
+                drop(self.0.set_memory_limit(limit));
+            }
+            kontiki_end_infallible();
+        }
+    }
+
+    let is_infallible = input_bytes <= SMALL_INPUT_BYTES && kontiki_begin_infallible() != 0;
+    // Without a limit of its own, `mlua` omits the protected calls.
+    let _section = is_infallible.then(|| Section(lua, lua.set_memory_limit(0)));
     work()
 }
 

@@ -168,10 +168,6 @@ impl Watchdog {
         (result, self.stop.take())
     }
 
-    pub(crate) fn is_running(&self) -> bool {
-        self.is_running.get()
-    }
-
     pub(crate) fn kill(&self, functions: bool) -> bool {
         self.control.borrow_mut().kill(functions)
     }

@@ -9,6 +9,7 @@ use super::{has_arg, metered, number_arg, push_result, string_arg};
 use crate::failure::{bad_argument, fail};
 use crate::memory::Buffer;
 use crate::numbers::to_integer;
+use crate::vm;
 use crate::watchdog::Watchdog;
 
 /// More deeply nested tables are encoded as nil.
@@ -176,7 +177,9 @@ fn unpack(
     let mut values = Vec::new();
     let reads_all = limit == 0 && offset == 0;
     while !reader.input.is_empty() && (reads_all || values.len() < limit as usize) {
-        push_result(lua, &mut values, reader.value()?)?;
+        // An element may take a single byte, against two in JSON.
+        let value = vm::build(lua, 2 * rest.len(), || reader.value())?;
+        push_result(lua, &mut values, value)?;
     }
     if !reads_all {
         let unread = reader.input.remaining().len();

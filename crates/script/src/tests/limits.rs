@@ -55,6 +55,7 @@ fn all_allocations_count_against_the_limit() {
     for greedy in [
         "return string.rep('x', 2^31 - 1)",
         "while true do s = s .. s end",
+        "s = '[' .. string.rep('[],', 500) .. '0]' for i = 1, 2000 do many[i] = cjson.decode(s) end",
         "local t = {} for i = 1, 1e9 do t[i] = {} end",
         "local t = {} while true do t[#t + 1] = s .. #t end",
         "while true do pcall(string.rep, 'x', 1e9) end",
@@ -97,6 +98,9 @@ fn garbage_does_not_count() {
         "for i = 1, 500 do redis.call('echo', s) end",
         "for i = 1, 500 do redis.call('setnx', 'k', s) end",
         "for i = 1, 500 do cmsgpack.pack(s, i) end",
+        // The VM itself allocates nothing in these.
+        "for i = 1, 100000 do redis.call('ping') end",
+        "s = '[' .. string.rep('[],', 500) .. '0]' for i = 1, 400 do cjson.decode(s) end",
     ] {
         let replies = run(SmallHeap, &[&format!("{AMPLIFIERS}{wasteful} return 'fits'")]);
         assert_eq!(replies, ["fits"], "{wasteful}");

@@ -5,6 +5,7 @@ use mlua::{Lua, Result, Value};
 use super::{DEPTH_MAX, NonFinite, Settings};
 use crate::failure::fail;
 use crate::memory::Charge;
+use crate::vm;
 use crate::watchdog::Watchdog;
 
 /// Decodes JSON text into a Lua value.
@@ -22,7 +23,7 @@ pub(super) fn decode(
     strings.add(text.len())?;
     let mut parser = Parser { lua, watchdog, text, pos: 0, settings, depth: 0 };
     let first = parser.next();
-    let value = parser.value(first)?;
+    let value = vm::build(lua, text.len(), || parser.value(first))?;
     match parser.next() {
         SpannedToken { token: Token::End, .. } => Ok(value),
         other => Err(parser.expected("the end", &other)),
@@ -240,9 +241,11 @@ impl Parser<'_> {
                     text.push(unescaped);
                     self.pos += 2;
                 }
-                Some(&byte) => {
-                    text.push(byte);
-                    self.pos += 1;
+                Some(_) => {
+                    let rest = &self.text[pos..];
+                    let length = memchr::memchr2(b'"', b'\\', rest).unwrap_or(rest.len());
+                    text.extend_from_slice(&rest[..length]);
+                    self.pos += length;
                 }
             }
         }

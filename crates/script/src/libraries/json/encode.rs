@@ -150,10 +150,11 @@ impl Encoder<'_> {
 
     fn string(&mut self, text: &[u8]) -> Result<()> {
         self.out.push(b'"')?;
-        for (index, &byte) in text.iter().enumerate() {
-            if index % 4096 == 4095 {
-                self.watchdog.spend(4096)?;
-            }
+        let is_special = |byte: &u8| matches!(byte, b'"' | b'\\' | b'/' | 0..32 | 127);
+        for piece in text.chunks(4096).flat_map(|chunk| chunk.split_inclusive(is_special)) {
+            self.watchdog.spend(piece.len())?;
+            let Some((&byte, plain)) = piece.split_last() else { continue };
+            self.out.extend(plain)?;
             match byte {
                 b'"' => self.out.extend(b"\\\"")?,
                 b'\\' => self.out.extend(b"\\\\")?,
