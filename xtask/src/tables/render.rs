@@ -20,6 +20,7 @@ pub fn table(root: &Path, name: &str) -> Result<String> {
         "mr" => Ok(map_reduce(&results)),
         "raft" => Ok(raft(&results)),
         "ratio-to-redis" => Ok(ratio_to_redis(&results)),
+        "many-commands" => Ok(many_commands(&results)),
         "network-delay" => Ok(network_delay(&results)),
         _ => bail!("no renderer for the table {name}\nhint: xtask/src/tables/render.rs"),
     }
@@ -89,6 +90,32 @@ fn cpu_times(results: &Value) -> String {
         let _ = writeln!(out, "| {} | {micros} |", text(&workload["name"]));
     }
     out
+}
+
+/// Renders the workloads on which one node is furthest behind, and the mean of all.
+fn many_commands(results: &Value) -> String {
+    const WORST_ROWS: usize = 12;
+    let mut workloads: Vec<_> = results["workloads"].as_array().into_iter().flatten().collect();
+    let ratio = |workload: &Value| workload["ratios"]["1-node"].as_f64().unwrap_or_default();
+    workloads.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
+    let cells = |ratios: &Value| ["1-node", "1-group"].map(|it| format_number(&ratios[it], 1.0, 2));
+    let mut out = String::from(
+        "| throughput | Redis, ops/s | 1 node | 3 nodes, 1 group |\n|---|---:|---:|---:|\n",
+    );
+    for workload in workloads.iter().take(WORST_ROWS) {
+        let (name, ratios) = (text(&workload["name"]), cells(&workload["ratios"]).join(" | "));
+        let baseline = format_number(&workload["baseline"], 1.0, 0);
+        let _ = writeln!(out, "| {name} | {baseline} | {ratios} |");
+    }
+    out + &format!(
+        "| **geometric mean of all {}** | | {} |\n\n\
+         `python3 bench/many-commands.py`: medians of {} interleaved rounds; Redis {}; {}\n",
+        workloads.len(),
+        cells(&results["means"]).join(" | "),
+        results["setting"]["rounds"],
+        text(&results["versions"]["redis"]),
+        format_servers(results),
+    )
 }
 
 /// Renders throughput as ratios to the baseline, with a column per system and round-trip time.
