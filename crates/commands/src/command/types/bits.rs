@@ -202,7 +202,10 @@ impl ReadCommand for BitCount {
         state.meter().scan(key, part.as_ref().map_or(0, ResolvedRange::steps))?;
         let count = part.map_or(0, |part| {
             let bytes = &record.value[part.first..=part.last];
-            let ones: u64 = bytes.iter().map(|byte| u64::from(byte.count_ones())).sum();
+            let (words, rest) = bytes.as_chunks();
+            let words = words.iter().map(|word| u64::from_ne_bytes(*word));
+            let ones = words.chain(rest.iter().map(|byte| u64::from(*byte))).map(u64::count_ones);
+            let ones: u64 = ones.map(u64::from).sum();
             let outside = (bytes[0] & !part.first_mask).count_ones()
                 + (bytes[bytes.len() - 1] & !part.last_mask).count_ones();
             // In a single-byte range the two masks exclude disjoint bits, so none is subtracted
