@@ -13,6 +13,7 @@ use crate::collection::hash::Hash;
 use crate::collection::list::List;
 use crate::collection::pages::PageLoader;
 use crate::collection::pages::{Page, PageChange, PageLocation, Paged, Pages, page_number};
+use crate::collection::serialized::Serialized;
 use crate::collection::set::Set;
 use crate::collection::sorted_set::SortedSet;
 use crate::collection::stream::Stream;
@@ -72,6 +73,15 @@ impl Value {
                 let collection: &dyn Any = &**collection;
                 collection.downcast_ref::<C>().cloned().or_else(|| convert_hash(collection)).map(Ok)
             }
+            _ => None,
+        }
+    }
+
+    /// Returns the encoding of a small collection of type `C`, if it can be read without decoding.
+    #[inline]
+    pub fn serialized<C: Typed>(&self) -> Option<Serialized<'_>> {
+        match self {
+            Self::Encoded(kind, encoded) if *kind == C::KIND => Serialized::of(*kind, encoded),
             _ => None,
         }
     }
@@ -301,7 +311,10 @@ impl Row {
             None if header.kind == Kind::String || row.len() < DECODED_BYTES_MIN => {
                 return Ok(None);
             }
-            None => read(header.kind, &layout::value(row))?,
+            None => match layout::value(row) {
+                small if Serialized::of(header.kind, &small).is_some() => return Ok(None),
+                encoded => read(header.kind, &encoded)?,
+            },
         };
         let keep_decoded = header.location.is_some() || collection.is_large();
         Ok(keep_decoded.then(|| Self::Collection(Arc::new(CollectionRow { header, collection }))))

@@ -20,6 +20,11 @@ const SMALL_BYTES_MAX: usize = 4 << 10;
 /// The approximate memory overhead per element of a large list.
 const OVERHEAD: usize = 64;
 
+/// Returns whether a list of `len` elements with a total length of `bytes` is large.
+pub(super) fn is_large(len: usize, bytes: usize) -> bool {
+    len > FEW || bytes > SMALL_BYTES_MAX
+}
+
 /// A sequence of elements, indexed from 0.
 #[derive(Clone, Debug, Default)]
 pub struct List {
@@ -190,7 +195,7 @@ impl Collection for List {
     }
 
     fn is_large(&self) -> bool {
-        self.len() > FEW || self.bytes > SMALL_BYTES_MAX
+        is_large(self.len(), self.bytes)
     }
 
     fn is_empty(&self) -> bool {

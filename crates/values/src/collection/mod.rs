@@ -2,7 +2,8 @@
 //!
 //! A collection has one of three representations, depending on its size:
 //!
-//! - A small one is decoded from its row by each command, and encoded again after a change.
+//! - A small one is decoded from its row by each command, and encoded again after a change. A read
+//!   of a few elements decodes only those ([`serialized`]).
 //! - A large one stays decoded in memory, even inside a [`Row`](crate::Row), as a copy-on-write
 //!   tree. It is serialized only to be persisted or sent.
 //! - A still larger one is split over several rows ([`pages`]), so that adding to a million-element
@@ -31,6 +32,7 @@ pub mod list;
 pub(crate) mod members;
 mod packed;
 pub mod pages;
+pub mod serialized;
 pub mod set;
 pub mod sorted_set;
 pub mod stream;

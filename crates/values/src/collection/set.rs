@@ -15,7 +15,7 @@ use crate::{BadBytes, Kind};
 const INTEGERS_MAX: usize = 512;
 
 /// The first byte of an encoded integer set. Other sets start with 0 or 1.
-const INTEGERS: u8 = 2;
+pub(super) const INTEGERS: u8 = 2;
 
 /// A set of unique members.
 #[derive(Clone, Debug)]

@@ -1,6 +1,7 @@
 //! Type-checked access to values. A value of another type yields a WRONGTYPE error.
 
 use std::any::Any;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,6 +15,9 @@ use super::error;
 use crate::budget::INLINE_BYTES;
 use crate::command::{Parsed, Read};
 use crate::{Access, AccessMut, Lookup, Record};
+
+/// The fewest elements whose decoding costs more than an excerpt without them.
+const SKIPPED_MIN: usize = 6;
 
 /// Returns the string at `key`, for a write command.
 pub(crate) fn get_string(state: &dyn Access, key: &[u8]) -> Result<Option<Record<Bytes>>, Reply> {
@@ -66,6 +70,69 @@ pub(crate) fn get_collection<C: Typed>(
 /// Returns the collection at `key`, for a read command. Counts a keyspace hit or miss.
 pub(crate) fn look_up<C: Typed>(state: &dyn Access, key: &[u8]) -> Result<Option<C>, Reply> {
     state.look_up(key).map(|record| downcast(state, &record.value)).transpose()
+}
+
+/// Returns the number of elements at `key`, like [`look_up`] followed by `len`.
+pub(crate) fn look_up_len<C: Typed>(
+    state: &dyn Access,
+    key: &[u8],
+    len: impl FnOnce(&C) -> usize,
+) -> Result<usize, Reply> {
+    let Some(Record { value, .. }) = state.look_up(key) else { return Ok(0) };
+    match value.serialized::<C>() {
+        Some(serialized) => Ok(serialized.len()),
+        None => Ok(len(&downcast(state, &value)?)),
+    }
+}
+
+/// Like [`look_up`], but the result may lack all elements other than `names`. An absent key reads
+/// as empty.
+pub(crate) fn look_up_named<C: Typed>(
+    state: &dyn Access,
+    key: &[u8],
+    names: &[Bytes],
+) -> Result<C, Reply> {
+    state
+        .look_up(key)
+        .map_or_else(|| Ok(C::default()), |it| downcast_named(state, &it.value, names))
+}
+
+/// Like [`downcast`], but the result may lack all elements other than `names`.
+pub(crate) fn downcast_named<C: Typed>(
+    state: &dyn Access,
+    value: &Value,
+    names: &[Bytes],
+) -> Result<C, Reply> {
+    /// The most names for which comparing each with every element is faster than decoding.
+    const NAMES_MAX: usize = 4;
+    let serialized = value.serialized::<C>();
+    let serialized = serialized.filter(|it| it.len() >= SKIPPED_MIN && names.len() <= NAMES_MAX);
+    match serialized.and_then(|it| it.named(names)) {
+        Some(excerpt) => downcast(state, &Value::Encoded(C::KIND, excerpt)),
+        None => downcast(state, value),
+    }
+}
+
+/// Like [`look_up`], for a read of the indexes that `select` derives from the number of elements.
+/// Returns a collection that has those elements, and their indexes in it.
+pub(crate) fn look_up_range<C: Typed>(
+    state: &dyn Access,
+    key: &[u8],
+    select: impl Fn(usize) -> Range<usize>,
+) -> Result<(C, Range<usize>), Reply> {
+    let Some(Record { value, .. }) = state.look_up(key) else { return Ok(Default::default()) };
+    if let Some(serialized) = value.serialized::<C>()
+        && let range = select(serialized.len())
+        && serialized.len() >= 2 * range.len() + SKIPPED_MIN
+        && let Some(excerpt) = serialized.range(range)
+    {
+        let excerpt: C = downcast(state, &Value::Encoded(C::KIND, excerpt))?;
+        let len = excerpt.elements();
+        return Ok((excerpt, 0..len));
+    }
+    let collection: C = downcast(state, &value)?;
+    let range = select(collection.elements());
+    Ok((collection, range))
 }
 
 /// Converts an element to a bulk string reply.
@@ -134,7 +201,18 @@ pub(crate) fn update_in_place<C: Typed, T>(
     key: &[u8],
     update: impl FnOnce(&mut C) -> Result<(T, bool), Reply>,
 ) -> Result<T, Reply> {
-    let (value, expires) = match state.borrow(key) {
+    let record = state.borrow(key);
+    update_borrowed(state, key, record, update)
+}
+
+/// Continues [`update_in_place`] with the record that the caller has borrowed.
+pub(crate) fn update_borrowed<C: Typed, T>(
+    state: &mut dyn AccessMut,
+    key: &[u8],
+    record: Option<Record>,
+    update: impl FnOnce(&mut C) -> Result<(T, bool), Reply>,
+) -> Result<T, Reply> {
+    let (value, expires) = match record {
         Some(Record { value: Value::Collection(shared), expires, .. })
             // From half the limit, no single command is large enough to exceed it.
             if (&*shared as &dyn Any).is::<C>() && (shared.bytes() <= C::BYTES_MAX / 2 || shared.bytes() <= STORED_BYTES_MAX / 2 && state.rules().large_collections()) =>

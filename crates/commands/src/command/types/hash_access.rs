@@ -6,11 +6,11 @@ use bytes::Bytes;
 use kontiki_types::LogTime;
 use kontiki_values::collection::blob::Blob;
 use kontiki_values::collection::expiring_hash::ExpiringHash;
-use kontiki_values::{Reply, hash64};
+use kontiki_values::{Kind, Reply, Value, hash64};
 
 use super::sampling::{Draw, sample_metered};
-use crate::command::framework::typed::{downcast, update_in_place, write_back};
-use crate::{Access, AccessMut, EventClass};
+use crate::command::framework::typed::{downcast, downcast_named, update_borrowed, write_back};
+use crate::{Access, AccessMut, EventClass, Record};
 
 /// Returns the hash at `key` for a read of only these fields. An absent key reads as empty.
 pub(super) fn look_up_fields(
@@ -19,20 +19,97 @@ pub(super) fn look_up_fields(
     fields: &[Bytes],
 ) -> Result<ExpiringHash, Reply> {
     match state.look_up_fields(key, fields) {
-        Some(record) => downcast(state, &record.value),
+        Some(record) => downcast_named(state, &record.value, fields),
         None => Ok(ExpiringHash::default()),
     }
 }
 
-/// Updates a hash like [`update_in_place`], and passes the time. Overwriting an expired field
-/// counts as its expiry, followed by a creation.
+/// A command's result, and the new value of its field if it has one.
+type FieldUpdate<T> = Result<(T, Option<Bytes>), Reply>;
+
+/// Sets a field to the value that `update` derives from its current one. It keeps its deadline.
+pub(super) fn update_field<T>(
+    state: &mut dyn AccessMut,
+    key: &[u8],
+    field: &Bytes,
+    update: impl Fn(Option<&[u8]>) -> FieldUpdate<T>,
+) -> Result<T, Reply> {
+    let record = state.borrow(key);
+    update_serialized(state, key, record.as_ref(), field, &update).unwrap_or_else(|| {
+        update_decoded(state, key, record, |hash, now| {
+            let (output, value) = update(hash.get(field, now).map(Blob::as_ref))?;
+            Ok((output, value.map(|value| hash.insert(field, value, now)).is_some()))
+        })
+    })
+}
+
+/// Sets fields and removes their deadlines. Returns the number of new fields.
+pub(super) fn set_fields(
+    state: &mut dyn AccessMut,
+    key: &[u8],
+    pairs: &[(Bytes, Bytes)],
+) -> Result<usize, Reply> {
+    let record = state.borrow(key);
+    if let [(field, value)] = pairs {
+        let set = |old: Option<&[u8]>| Ok((usize::from(old.is_none()), Some(value.clone())));
+        if let Some(added) = update_serialized(state, key, record.as_ref(), field, set) {
+            return added;
+        }
+    }
+    update_decoded(state, key, record, |hash, now| {
+        let is_new = |(field, value): &&(Bytes, Bytes)| {
+            let is_new = hash.insert(field, value.clone(), now);
+            hash.persist(field);
+            is_new
+        };
+        Ok((pairs.iter().filter(is_new).count(), true))
+    })
+}
+
+/// Updates a field of a borrowed hash that is small and has no deadlines. For any other record,
+/// returns `None` and leaves it borrowed.
+fn update_serialized<T>(
+    state: &mut dyn AccessMut,
+    key: &[u8],
+    record: Option<&Record>,
+    field: &Bytes,
+    update: impl FnOnce(Option<&[u8]>) -> FieldUpdate<T>,
+) -> Option<Result<T, Reply>> {
+    let Record { value: stored, expires, .. } = record?;
+    let found = stored.serialized::<ExpiringHash>()?.field(field)?;
+    state.give_back(key, stored.clone());
+    Some(update(found.value).and_then(|(output, value)| {
+        let Some(value) = value else { return Ok(output) };
+        if let Some(encoded) = found.set(&value) {
+            state.put_value(key, Value::Encoded(Kind::Hash, encoded), *expires);
+        } else {
+            let mut hash: ExpiringHash = downcast(state, stored)?;
+            hash.insert(field, value, state.now());
+            write_back(state, key, &hash, *expires);
+        }
+        Ok(output)
+    }))
+}
+
+/// Updates a hash like [`update_in_place`](crate::command::framework::typed::update_in_place), and
+/// passes the time. Overwriting an expired field counts as its expiry, followed by a creation.
 pub(super) fn update_hash<T>(
     state: &mut dyn AccessMut,
     key: &[u8],
     update: impl FnOnce(&mut ExpiringHash, LogTime) -> Result<(T, bool), Reply>,
 ) -> Result<T, Reply> {
+    let record = state.borrow(key);
+    update_decoded(state, key, record, update)
+}
+
+fn update_decoded<T>(
+    state: &mut dyn AccessMut,
+    key: &[u8],
+    record: Option<Record>,
+    update: impl FnOnce(&mut ExpiringHash, LogTime) -> Result<(T, bool), Reply>,
+) -> Result<T, Reply> {
     let (now, mut has_reclaimed) = (state.now(), false);
-    let output = update_in_place(state, key, |hash: &mut ExpiringHash| {
+    let output = update_borrowed(state, key, record, |hash: &mut ExpiringHash| {
         let expired = hash.expired(now);
         let result = update(hash, now);
         has_reclaimed = hash.expired(now) < expired;

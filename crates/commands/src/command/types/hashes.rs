@@ -7,7 +7,7 @@ use kontiki_values::{Kind, Reply};
 
 use super::element_scan::{Walk, parse_scan_with_values, scan_reply};
 use super::hash_access::{
-    charge_expired, look_up_fields, sample_fields, update_hash, write_back_hash,
+    charge_expired, look_up_fields, sample_fields, set_fields, update_field, write_back_hash,
 };
 use super::sampling::{Draw, parse_sample_options};
 use crate::command::framework::args::{Args, fail};
@@ -15,7 +15,7 @@ use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand,
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{bulk, get_collection, look_up};
+use crate::command::framework::typed::{bulk, get_collection, look_up, look_up_len};
 use crate::command::numeric::text;
 use crate::command::{Extended, Parsed};
 use crate::{Access, AccessMut, EventClass};
@@ -156,9 +156,7 @@ command! {
 
 impl ReadCommand for HLen {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(length(
-            look_up::<ExpiringHash>(state, &self.key)?.map_or(0, |hash| hash.len(state.now())),
-        ))
+        look_up_len(state, &self.key, |hash: &ExpiringHash| hash.len(state.now())).map(length)
     }
 
     fn cost(&self) -> Cost {
@@ -297,14 +295,7 @@ fn parse_set(args: &Args<'_>, is_silent: bool, command: &str) -> Result<Parsed, 
 
 impl WriteCommand for HSet {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let added = update_hash(state, &self.key, |hash, now| {
-            let is_new = |(field, value): &&(Bytes, Bytes)| {
-                let is_new = hash.insert(field, value.clone(), now);
-                hash.persist(field);
-                is_new
-            };
-            Ok((self.pairs.iter().filter(is_new).count(), true))
-        })?;
+        let added = set_fields(state, &self.key, &self.pairs)?;
         state.notify(EventClass::Hash, "hset", &self.key);
         Ok(if self.is_silent { Reply::Ok } else { length(added) })
     }
@@ -327,12 +318,8 @@ command! {
 
 impl WriteCommand for HSetNx {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let is_new = update_hash(state, &self.key, |hash, now| {
-            let is_new = hash.get(&self.field, now).is_none();
-            if is_new {
-                hash.insert(&self.field, self.value.clone(), now);
-            }
-            Ok((is_new, is_new))
+        let is_new = update_field(state, &self.key, &self.field, |value| {
+            Ok((value.is_none(), value.is_none().then(|| self.value.clone())))
         })?;
         if is_new {
             state.notify(EventClass::Hash, "hset", &self.key);
@@ -358,16 +345,15 @@ command! {
 
 impl WriteCommand for HIncrBy {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let sum = update_hash(state, &self.key, |hash, now| {
-            let before = match hash.get(&self.field, now) {
+        let sum = update_field(state, &self.key, &self.field, |value| {
+            let before = match value {
                 None => 0,
                 Some(text) => {
                     text::parse_i64(text).ok_or_else(|| error::fixed(error::HASH_INTEGER))?
                 }
             };
             let sum = before.checked_add(self.by).ok_or_else(|| error::fixed(error::OVERFLOW))?;
-            hash.insert(&self.field, text::format_i64(sum), now);
-            Ok((sum, true))
+            Ok((sum, Some(text::format_i64(sum))))
         })?;
         state.notify(EventClass::Hash, "hincrby", &self.key);
         Ok(Reply::Integer(sum))
@@ -393,8 +379,8 @@ command! {
 
 impl WriteCommand for HIncrByFloat {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let text = update_hash(state, &self.key, |hash, now| {
-            let before = match hash.get(&self.field, now) {
+        let text = update_field(state, &self.key, &self.field, |value| {
+            let before = match value {
                 None => Extended::ZERO,
                 Some(text) => {
                     Extended::parse(text).ok_or_else(|| error::fixed(error::HASH_FLOAT))?
@@ -402,8 +388,7 @@ impl WriteCommand for HIncrByFloat {
             };
             let sum = before.checked_add(self.by).ok_or_else(|| error::fixed(error::NOT_FINITE))?;
             let text = Bytes::from(sum.format());
-            hash.insert(&self.field, text.clone(), now);
-            Ok((text, true))
+            Ok((text.clone(), Some(text)))
         })?;
         state.meter().work(Extended::steps(&text))?;
         state.notify(EventClass::Hash, "hincrbyfloat", &self.key);

@@ -17,7 +17,7 @@ use crate::command::framework::error;
 use crate::command::framework::reply::{key_name, length};
 use crate::command::framework::traits::short_search_max;
 use crate::command::framework::typed::{
-    bulk, get_collection, look_up, update_in_place, write_back,
+    bulk, get_collection, look_up, look_up_len, look_up_range, update_in_place, write_back,
 };
 use crate::command::numeric::text;
 use crate::command::{Parsed, Read};
@@ -213,7 +213,7 @@ command! {
 
 impl ReadCommand for LLen {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(length(look_up::<List>(state, &self.key)?.map_or(0, |list| list.len())))
+        look_up_len(state, &self.key, List::len).map(length)
     }
 
     fn cost(&self) -> Cost {
@@ -238,8 +238,8 @@ command! {
 
 impl ReadCommand for LRange {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let list = look_up::<List>(state, &self.key)?.unwrap_or_default();
-        let range = resolve_range(self.start, self.stop, list.len());
+        let select = |len| resolve_range(self.start, self.stop, len);
+        let (list, range) = look_up_range::<List>(state, &self.key, select)?;
         Ok(Reply::Array(state.meter().collect(list.range(range).map(bulk))?))
     }
 
@@ -298,9 +298,9 @@ command! {
 
 impl ReadCommand for LIndex {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let list = look_up::<List>(state, &self.key)?.unwrap_or_default();
-        let element = resolve_index(self.index, list.len()).and_then(|at| list.get(at));
-        Ok(element.map_or(Reply::Nil, bulk))
+        let select = |len| resolve_index(self.index, len).map_or(0..0, |at| at..at + 1);
+        let (list, mut range) = look_up_range::<List>(state, &self.key, select)?;
+        Ok(range.next().and_then(|at| list.get(at)).map_or(Reply::Nil, bulk))
     }
 
     fn cost(&self) -> Cost {

@@ -14,7 +14,8 @@ use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
 use crate::command::framework::typed::{
-    check_growth, get_collection, look_up, modify, update_in_place, write_back,
+    check_growth, get_collection, look_up, look_up_len, look_up_named, modify, update_in_place,
+    write_back,
 };
 use crate::command::types::element_scan::{Walk, parse_scan, scan_reply};
 use crate::command::types::lists::parse_at_least;
@@ -152,7 +153,7 @@ command! {
 
 impl ReadCommand for SIsMember {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let set = look_up::<Set>(state, &self.key)?.unwrap_or_default();
+        let set: Set = look_up_named(state, &self.key, std::slice::from_ref(&self.member))?;
         Ok(Reply::Integer(i64::from(set.contains(&self.member))))
     }
 
@@ -178,7 +179,7 @@ command! {
 
 impl ReadCommand for SMIsMember {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let set = look_up::<Set>(state, &self.key)?.unwrap_or_default();
+        let set: Set = look_up_named(state, &self.key, &self.members)?;
         let contains = |member: &Bytes| Reply::Integer(i64::from(set.contains(member)));
         Ok(Reply::Array(self.members.iter().map(contains).collect()))
     }
@@ -199,7 +200,7 @@ command! {
 
 impl ReadCommand for SCard {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(length(look_up::<Set>(state, &self.key)?.map_or(0, |set| set.len())))
+        look_up_len(state, &self.key, Set::len).map(length)
     }
 
     fn cost(&self) -> Cost {

@@ -13,7 +13,9 @@ use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, comman
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{bulk, get_collection, look_up, write_back};
+use crate::command::framework::typed::{
+    bulk, get_collection, look_up, look_up_len, look_up_named, write_back,
+};
 use crate::command::numeric::text;
 use crate::command::types::element_scan::{Walk, parse_scan, scan_reply};
 use crate::command::types::sampling::{Draw, parse_sample_options, sample_metered};
@@ -37,7 +39,7 @@ command! {
 
 impl ReadCommand for ZCard {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(length(look_up::<SortedSet>(state, &self.key)?.map_or(0, |set| set.len())))
+        look_up_len(state, &self.key, SortedSet::len).map(length)
     }
 
     fn cost(&self) -> Cost {
@@ -60,7 +62,7 @@ command! {
 
 impl ReadCommand for ZScore {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
+        let set: SortedSet = look_up_named(state, &self.key, std::slice::from_ref(&self.member))?;
         Ok(set.score(&self.member).map_or(Reply::Nil, Reply::Double))
     }
 
@@ -84,7 +86,7 @@ command! {
 
 impl ReadCommand for ZMScore {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
+        let set: SortedSet = look_up_named(state, &self.key, &self.members)?;
         let score = |member: &Bytes| set.score(member).map_or(Reply::Nil, Reply::Double);
         Ok(Reply::Array(self.members.iter().map(score).collect()))
     }

@@ -109,10 +109,7 @@ impl Range {
         rules: Rules,
     ) -> ops::Range<usize> {
         match self {
-            Self::Ranks { start, stop } => {
-                let ranks = resolve_ranks(*start, *stop, set.len());
-                if is_reversed { set.len() - ranks.end..set.len() - ranks.start } else { ranks }
-            }
+            Self::Ranks { start, stop } => resolve_ranks(*start, *stop, set.len(), is_reversed),
             Self::Scores { min, max } => set.span(
                 is_reversed,
                 |member| member.score < min.score || min.is_excluded && member.score == min.score,
@@ -142,12 +139,18 @@ impl Range {
 }
 
 /// Resolves the inclusive range `start..=stop` in a set of `len` members. Negative ranks count from
-/// the end.
-fn resolve_ranks(start: i64, stop: i64, len: usize) -> ops::Range<usize> {
+/// the end, and `is_reversed` swaps the ends.
+pub(super) fn resolve_ranks(
+    start: i64,
+    stop: i64,
+    len: usize,
+    is_reversed: bool,
+) -> ops::Range<usize> {
     let resolve = |at: i64| if at < 0 { at.saturating_add(len as i64) } else { at };
     let start = resolve(start).max(0) as usize;
     let end = (resolve(stop).saturating_add(1).max(0) as usize).min(len);
-    if start < end { start..end } else { 0..0 }
+    let ranks = if start < end { start..end } else { 0..0 };
+    if is_reversed { len - ranks.end..len - ranks.start } else { ranks }
 }
 
 impl ScoreLimit {

@@ -8,7 +8,7 @@ use kontiki_values::Reply;
 use kontiki_values::collection::sorted_set::SortedSet;
 
 use super::members_reply;
-use super::range::{Range, RangeKind};
+use super::range::{Range, RangeKind, resolve_ranks};
 use crate::budget::STORE_PASSES;
 use crate::command::Parsed;
 use crate::command::framework::args::{Args, is, parse_integer};
@@ -16,7 +16,7 @@ use crate::command::framework::declare::{FEW, LARGE, ReadCommand, WriteCommand, 
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{look_up, store};
+use crate::command::framework::typed::{look_up, look_up_range, store};
 use crate::{Access, AccessMut, EventClass};
 
 pub(in crate::command) const COMMANDS: &[&Entry] = &[
@@ -112,8 +112,16 @@ fn parse_range(
 
 impl ReadCommand for ZRange {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        let members = set.range(self.selection.ranks(&set, state));
+        let selection = &self.selection;
+        let (set, ranks) = if let Range::Ranks { start, stop } = selection.range {
+            let ranks = |len| resolve_ranks(start, stop, len, selection.is_reversed);
+            look_up_range(state, &self.key, |len| selection.limit(ranks(len)))?
+        } else {
+            let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
+            let ranks = selection.ranks(&set, state);
+            (set, ranks)
+        };
+        let members = set.range(ranks);
         if self.selection.is_reversed {
             members_reply(state.meter(), members.rev(), self.with_scores)
         } else {
@@ -244,7 +252,12 @@ impl Selection {
 
     /// Returns the ranks of the selected members.
     fn ranks(&self, set: &SortedSet, state: &dyn Access) -> ops::Range<usize> {
-        let ops::Range { start, end } = self.range.resolve(set, self.is_reversed, state.rules());
+        self.limit(self.range.resolve(set, self.is_reversed, state.rules()))
+    }
+
+    /// Applies LIMIT to the ranks of the members in the range.
+    fn limit(&self, ranks: ops::Range<usize>) -> ops::Range<usize> {
+        let ops::Range { start, end } = ranks;
         let offset = usize::try_from(self.offset).unwrap_or(usize::MAX).min(end - start);
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).min(end - start - offset);
         if self.is_reversed {
