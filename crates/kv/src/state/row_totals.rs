@@ -5,10 +5,9 @@
 //!
 //! Invariant: the totals cover exactly the rows up to the scan position.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use kontiki_types::Slot;
+use smallvec::SmallVec;
 
 /// A row's contribution to a total.
 pub(crate) trait Amount: Copy + Default + PartialEq {
@@ -28,7 +27,7 @@ impl Amount for u64 {
 }
 
 /// The rows that share a total: a slot, an incarnation and a database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TotalId(Slot, u64, u8);
 
 impl From<(Slot, u64, u8)> for TotalId {
@@ -44,6 +43,12 @@ impl From<(Slot, u64)> for TotalId {
     }
 }
 
+/// Slots per chunk. A chunk is allocated when one of its slots first has a total.
+const SLOTS_PER_CHUNK: usize = 64;
+
+/// The nonzero totals of each of a chunk's slots. Most slots have one.
+type Chunk<A> = [SmallVec<(TotalId, A), 1>; SLOTS_PER_CHUNK];
+
 /// The progress of the initial scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ScanProgress {
@@ -56,7 +61,7 @@ enum ScanProgress {
 #[derive(Debug)]
 pub(crate) struct RowTotals<A> {
     /// The totals, including those of staged and dead incarnations.
-    slots: BTreeMap<TotalId, A>,
+    chunks: Vec<Option<Box<Chunk<A>>>>,
     // Invariant: the sum over the live incarnations of all slots.
     live: A,
     progress: ScanProgress,
@@ -69,14 +74,14 @@ pub(crate) struct RowTotals<A> {
 impl<A: Amount> RowTotals<A> {
     pub(crate) fn new() -> Self {
         let progress = ScanProgress::UpTo(Bytes::new());
-        Self { slots: BTreeMap::new(), live: A::default(), progress, saved: None, undo: Vec::new() }
+        Self { chunks: Vec::new(), live: A::default(), progress, saved: None, undo: Vec::new() }
     }
 
     /// Resets the totals for an empty table, which needs no scan.
     pub(crate) fn reset(&mut self) {
-        let old = std::mem::take(&mut self.slots);
+        let old = std::mem::take(&mut self.chunks);
         if self.saved.is_some() {
-            self.undo.extend(old);
+            self.undo.extend(old.into_iter().flatten().flat_map(|chunk| *chunk).flatten());
         }
         (self.live, self.progress) = (A::default(), ScanProgress::Complete);
     }
@@ -102,14 +107,28 @@ impl<A: Amount> RowTotals<A> {
     }
 
     fn update(&mut self, key: TotalId, change: impl FnOnce(A) -> A) {
-        let sum = self.slots.entry(key).or_default();
+        let slot = usize::from(key.0.get());
+        if self.chunks.len() <= slot / SLOTS_PER_CHUNK {
+            self.chunks.resize_with(slot / SLOTS_PER_CHUNK + 1, || None);
+        }
+        let new_chunk = || Box::new(std::array::from_fn(|_| SmallVec::new()));
+        let chunk = self.chunks[slot / SLOTS_PER_CHUNK].get_or_insert_with(new_chunk);
+        let totals = &mut chunk[slot % SLOTS_PER_CHUNK];
+        let position = totals.iter().position(|(id, _)| *id == key);
+        let old = position.map_or_else(A::default, |position| totals.swap_remove(position).1);
         if self.saved.is_some() {
-            self.undo.push((key, *sum));
+            self.undo.push((key, old));
         }
-        *sum = change(*sum);
-        if *sum == A::default() {
-            self.slots.remove(&key);
+        let new = change(old);
+        if new != A::default() {
+            totals.push((key, new));
         }
+    }
+
+    fn of_slot(&self, slot: Slot) -> impl Iterator<Item = (TotalId, A)> {
+        let slot = usize::from(slot.get());
+        let chunk = self.chunks.get(slot / SLOTS_PER_CHUNK).and_then(Option::as_deref);
+        chunk.map_or(&[][..], |chunk| &chunk[slot % SLOTS_PER_CHUNK]).iter().copied()
     }
 
     /// Accounts for an inserted row. `is_live` means that it is in its slot's live incarnation.
@@ -137,8 +156,8 @@ impl<A: Amount> RowTotals<A> {
 
     /// Drops the slot's totals for incarnations below `incarnation`.
     pub(crate) fn remove_before(&mut self, slot: Slot, incarnation: u64) {
-        let dead = TotalId(slot, 0, 0)..TotalId(slot, incarnation, 0);
-        while let Some((&key, _)) = self.slots.range(dead.clone()).next() {
+        let dead = self.of_slot(slot).filter(|(id, _)| id.1 < incarnation);
+        for (key, _) in dead.collect::<Vec<_>>() {
             self.update(key, |_| A::default());
         }
     }
@@ -150,13 +169,14 @@ impl<A: Amount> RowTotals<A> {
 
     /// Returns the total of one slot incarnation, as far as it is scanned.
     pub(crate) fn of(&self, slot: Slot, incarnation: u64) -> A {
-        let all = TotalId(slot, incarnation, 0)..=TotalId(slot, incarnation, u8::MAX);
-        self.slots.range(all).fold(A::default(), |sum, (_, amount)| sum.and(*amount))
+        let totals = self.of_slot(slot).filter(|(id, _)| id.1 == incarnation);
+        totals.fold(A::default(), |sum, (_, amount)| sum.and(amount))
     }
 
     /// Returns one database's part of [`RowTotals::of`].
     pub(crate) fn of_database(&self, slot: Slot, incarnation: u64, database: u8) -> A {
-        self.slots.get(&TotalId(slot, incarnation, database)).copied().unwrap_or_default()
+        let total = self.of_slot(slot).find(|(id, _)| *id == TotalId(slot, incarnation, database));
+        total.map_or_else(A::default, |(_, amount)| amount)
     }
 
     /// Returns the total over live incarnations, as far as they are scanned.
