@@ -57,11 +57,15 @@ impl<S: Store> Machine<S> {
     }
 
     fn warm_keys(&self, keys: &[&[u8]], intent: Intent) {
-        let mut slots = [Slot::default(); WARMED_KEYS_MAX];
-        slots.iter_mut().zip(keys).for_each(|(slot, key)| *slot = Slot::of(key));
+        let table = &self.state.tables.slots;
         let mut incarnations = [0; WARMED_KEYS_MAX];
-        for (incarnation, slot) in incarnations.iter_mut().zip(&slots[..keys.len()]) {
-            *incarnation = self.state.tables.slots.get(*slot).incarnation;
+        // A write needs the slot's state in any case.
+        if intent == Intent::Write || table.has_incarnations() {
+            let mut slots = [Slot::default(); WARMED_KEYS_MAX];
+            slots.iter_mut().zip(keys).for_each(|(slot, key)| *slot = Slot::of(key));
+            for (incarnation, slot) in incarnations.iter_mut().zip(&slots[..keys.len()]) {
+                *incarnation = table.get(*slot).incarnation;
+            }
         }
         self.overlay.warm(keys, &incarnations, intent == Intent::Write);
     }

@@ -349,15 +349,10 @@ impl<S: Store> KeyScanner<'_, S> {
     /// Returns a roughly uniformly random live key. Picks a slot weighted by key count, then the
     /// first key from a random position in that slot.
     pub(crate) fn random_key(&self, choice: u64) -> Result<Option<Bytes>, MachineError> {
-        let Some(mut nth) = choice.checked_rem(self.slots.keys()) else { return Ok(None) };
-        let mut slot = Slot::default();
-        for (candidate, state) in self.slots.used_from(slot) {
-            slot = candidate;
-            match nth.checked_sub(state.keys) {
-                Some(rest) => nth = rest,
-                None => break,
-            }
-        }
+        let nth = choice.checked_rem(self.slots.keys());
+        let Some(slot) = nth.and_then(|nth| self.slots.slot_of_nth_key(nth)) else {
+            return Ok(None);
+        };
         let hash = hash64(choice, b"random key") >> (64 - HASH_BITS);
         let cursor = u64::from(slot.get()) << HASH_BITS | hash;
         for from in [ScanPosition::from_cursor(cursor), ScanPosition::START] {

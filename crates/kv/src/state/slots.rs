@@ -176,6 +176,7 @@ const TOMBSTONES_PER_SLOT: u64 = 16;
 
 /// Slots per chunk. A chunk is allocated when one of its slots is first written.
 const SLOTS_PER_CHUNK: usize = 64;
+const CHUNKS: usize = SLOTS as usize / SLOTS_PER_CHUNK;
 
 #[derive(Clone, Debug)]
 struct Chunk {
@@ -207,6 +208,10 @@ pub(crate) struct Slots {
     chunks: Vec<Option<Box<Chunk>>>,
     // Invariant: the sum of the `keys` of all states.
     keys: u64,
+    /// That sum for each chunk.
+    chunk_keys: [u64; CHUNKS],
+    /// Whether any slot has ever had an incarnation other than 0.
+    has_incarnations: bool,
     changed: Vec<Slot>,
     /// The incarnation up to which this replica has deleted each slot's dead rows. The store must
     /// step over their tombstones until compaction, which can take longer than reading the live
@@ -231,10 +236,11 @@ pub(crate) struct Slots {
 
 impl Slots {
     pub(crate) fn new() -> Self {
-        let chunks = vec![None; usize::from(SLOTS).div_ceil(SLOTS_PER_CHUNK)];
         Self {
-            chunks,
+            chunks: vec![None; CHUNKS],
             keys: 0,
+            chunk_keys: [0; CHUNKS],
+            has_incarnations: false,
             changed: Vec::new(),
             swept: BTreeMap::new(),
             expiry_totals: ExpiryTotals::new(),
@@ -268,6 +274,11 @@ impl Slots {
             self.used().map(|(_, state)| state.keys).fold(0, u64::saturating_add),
             self.keys,
             "the total key count is not the sum of the slots' counts"
+        );
+        debug_assert_eq!(
+            self.chunk_keys.into_iter().fold(0, u64::saturating_add),
+            self.keys,
+            "the total key count is not the sum of the chunks' counts"
         );
         debug_assert!(
             self.used().all(|(_, state)| state.deleted <= state.version),
@@ -373,13 +384,36 @@ impl Slots {
         let state = self.modify(slot);
         assert!(state.keys > 0, "key count of slot {slot} underflowed");
         state.keys -= 1;
-        self.keys -= 1;
+        self.count_keys(slot, 1, 0);
+    }
+
+    /// Updates the totals for keys that were removed from a slot and added to it.
+    #[inline]
+    fn count_keys(&mut self, slot: Slot, removed: u64, added: u64) {
+        for total in [&mut self.keys, &mut self.chunk_keys[locate(slot).0]] {
+            *total = total.saturating_sub(removed).saturating_add(added);
+        }
+    }
+
+    /// Returns the slot of the key with index `nth`, counting keys in the order of their slots.
+    pub(crate) fn slot_of_nth_key(&self, mut nth: u64) -> Option<Slot> {
+        let mut holds = |keys: u64| nth.checked_sub(keys).map(|rest| nth = rest).is_none();
+        let chunk = self.chunk_keys.iter().position(|keys| holds(*keys))?;
+        let offset = self.chunks[chunk].as_ref()?.states.iter().position(|it| holds(it.keys))?;
+        Slot::new((chunk * SLOTS_PER_CHUNK + offset) as u16)
     }
 
     /// Returns the live incarnation of a key's slot.
     #[inline]
     pub(crate) fn incarnation_of(&self, key: &[u8]) -> u64 {
-        self.get(Slot::of(key)).incarnation
+        // Most groups have flushed and imported nothing, and can skip a hash and a cache miss.
+        if self.has_incarnations { self.get(Slot::of(key)).incarnation } else { 0 }
+    }
+
+    /// Returns whether [`Slots::incarnation_of`] has to look at the table.
+    #[inline]
+    pub(crate) fn has_incarnations(&self) -> bool {
+        self.has_incarnations
     }
 
     #[inline]
@@ -455,7 +489,8 @@ impl Slots {
     pub(crate) fn restore(&mut self, slot: Slot, state: SlotMeta) {
         let (chunk, offset) = self.locate_mut(slot);
         let before = core::mem::replace(&mut chunk.states[offset], state);
-        self.keys = self.keys.saturating_sub(before.keys).saturating_add(state.keys);
+        self.count_keys(slot, before.keys, state.keys);
+        self.has_incarnations |= state.incarnation > 0;
     }
 
     /// Replaces a slot's state when an import is activated or dropped.
@@ -463,12 +498,13 @@ impl Slots {
         self.drop_markers(slot);
         let before = self.modify(slot);
         let old = core::mem::replace(before, state);
-        self.keys = self.keys.saturating_sub(old.keys).saturating_add(state.keys);
+        self.count_keys(slot, old.keys, state.keys);
         self.change_incarnation(slot, old.incarnation, state.incarnation);
     }
 
     /// Updates the running totals for a change of the slot's live incarnation.
     fn change_incarnation(&mut self, slot: Slot, old: u64, new: u64) {
+        self.has_incarnations |= new > 0;
         self.expiry_totals.replace(slot, old, new);
         if let Some(sizes) = &mut self.sizes {
             sizes.replace(slot, old, new);
@@ -482,7 +518,9 @@ impl Slots {
         state.version += 1;
         state.keys += u64::from(is_new);
         let version = state.version;
-        self.keys += u64::from(is_new);
+        if is_new {
+            self.count_keys(slot, 0, 1);
+        }
         version
     }
 
@@ -530,7 +568,7 @@ impl Slots {
         (state.pages, state.primary, state.indexed, state.rebuild) = (0, 0, 0, 0);
         let keys = core::mem::take(&mut state.keys);
         let incarnation = state.incarnation;
-        self.keys -= keys;
+        self.count_keys(slot, keys, 0);
         self.has_flushed = true;
         self.change_incarnation(slot, incarnation - 1, incarnation);
     }
@@ -582,6 +620,22 @@ fn locate(slot: Slot) -> (usize, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finds_the_slot_of_each_key() {
+        let mut slots = Slots::new();
+        let slot = |number| Slot::new(number).unwrap();
+        for number in [0, 63, 63, 64, 700, 700, 701, 9000, SLOTS - 1] {
+            slots.record_write(slot(number), true);
+        }
+        slots.record_reclaim(slot(700));
+        slots.flush(slot(9000));
+        slots.begin();
+        slots.record_write(slot(5), true);
+        slots.roll_back();
+        let found: Vec<_> = (0..).map_while(|nth| slots.slot_of_nth_key(nth)).collect();
+        assert_eq!(found, [0, 63, 63, 64, 700, 701, SLOTS - 1].map(slot));
+    }
 
     #[test]
     fn slot_state_round_trips() {
