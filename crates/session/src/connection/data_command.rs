@@ -55,7 +55,21 @@ impl DataCommand {
     /// Returns the group that owns all of the command's slots, if there is one.
     #[inline]
     pub(crate) fn owner(&self, routing: &RoutingTable) -> Option<SlotOwner> {
-        self.owner_by(|slot| routing.owner(slot))
+        match self.slot {
+            None if !routing.is_sharded() => {
+                let slot = self.first_slot()?;
+                Some(SlotOwner { group: routing.owner(slot)?, slot })
+            }
+            _ => self.owner_by(|slot| routing.owner(slot)),
+        }
+    }
+
+    /// Returns the first slot of [`Self::each_slot`], without hashing the other keys.
+    #[inline(never)]
+    fn first_slot(&self) -> Option<Slot> {
+        let mut first = self.command.data().and_then(scripts::keyless_slot);
+        self.command.each_key(&mut |key| _ = first.get_or_insert_with(|| Slot::of(key)));
+        first
     }
 
     /// Like [`Self::owner`], for any slot map.

@@ -455,8 +455,10 @@ struct CommonSlot {
 impl CommonSlot {
     #[inline]
     fn add(&mut self, key: &[u8]) {
-        let slot = Slot::of(key);
-        self.differ |= *self.first.get_or_insert(slot) != slot;
+        if !self.differ {
+            let slot = Slot::of(key);
+            self.differ = *self.first.get_or_insert(slot) != slot;
+        }
     }
 
     #[inline]
