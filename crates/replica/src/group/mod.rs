@@ -605,7 +605,7 @@ impl Group {
     }
 
     fn own_deadline(&self, now: Instant) -> Instant {
-        let mut deadline = self.retry_at.min(self.leading.coordinator.scan_at());
+        let mut deadline = self.retry_at.min(self.leading.coordinator.deadline());
         if self.role == Role::Leader
             && !self.leading.locks.suspends_expiry()
             && let Some(due) = self.state.next_due

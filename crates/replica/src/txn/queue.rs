@@ -207,8 +207,9 @@ impl RequestQueue {
         self.unfinished.len()
     }
 
-    pub(crate) fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    /// Returns the number of requests that are in no batch.
+    pub(crate) fn waiting_len(&self) -> usize {
+        self.waiting.len()
     }
 
     pub(crate) fn contains(&self, id: Id) -> bool {

@@ -241,3 +241,40 @@ fn skipped_members_wait_alone_and_take_effect_once() {
     let replies: Vec<_> = tickets.iter().map(|ticket| reply(&mut world, 1, *ticket)).collect();
     assert_eq!(replies, [1, 2].map(Reply::Integer));
 }
+
+#[test]
+fn scripts_after_a_large_batch_wait_briefly_for_others() {
+    let mut world = world();
+    world.run(600);
+    let leader = world.leader(1).unwrap();
+    let mut connections = 10..;
+    let mut send = |world: &mut World, count: usize| -> Vec<u64> {
+        let words = ["EVAL", "increment", "1", KEYS[0]].map(Bytes::from);
+        let Ok(Parsed::Write(script)) = kontiki_commands::command::parse(&words, 0) else {
+            panic!()
+        };
+        let send = |connection| {
+            let client = ClientId { incarnation: Incarnation(100 + leader), boot: 1, connection };
+            let write = RequestBody::Write(session(client, 1, None, KEYS[0], &script, world));
+            world.request_on(leader, connection, Target::Slot(slot(KEYS[0])), write)
+        };
+        connections.by_ref().take(count).map(send).collect()
+    };
+    let finish = |world: &mut World, tickets: Vec<u64>| {
+        tickets.into_iter().for_each(|ticket| _ = reply(world, leader, ticket));
+        world.nodes[&NodeId(leader)].machines[&GroupId(1)].applied().index
+    };
+    let tickets = send(&mut world, 16);
+    let before = finish(&mut world, tickets);
+
+    let mut tickets = send(&mut world, 1);
+    world.run(1);
+    tickets.extend(send(&mut world, 7));
+    assert_eq!(finish(&mut world, tickets), before.next());
+
+    // The delay, and a round trip to the followers.
+    let ticket = send(&mut world, 1)[0];
+    world.run(3 + 2 + 1);
+    let count = Reply::Array(vec![Reply::Integer(25)]);
+    assert_eq!(world.take_answer(leader, ticket), Some(Response::Reply(count)));
+}

@@ -12,6 +12,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Index, Seq};
 use kontiki_values::Reply;
 
+use super::linger::Linger;
 use super::locking::Locking;
 use super::{Batch, Decision, Phase, Planned, Setback};
 use crate::effect::Effect;
@@ -327,6 +328,9 @@ impl Group {
             self.leading.coordinator.reschedule();
             let took_effect =
                 matches!(batch.phase, Phase::Committing { decision: Decision::Committed, .. });
+            if took_effect && batch.lane == Lane::Local {
+                self.leading.coordinator.linger = Linger::after(batch.requests.len(), node.now);
+            }
             let queue = &mut self.leading.coordinator.queue;
             batch.requests.retain(|request| {
                 let is_done = took_effect || answered.contains(&request.write.id);

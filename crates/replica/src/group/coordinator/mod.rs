@@ -19,6 +19,7 @@
 
 mod commit;
 mod decisions;
+mod linger;
 mod locking;
 mod split;
 
@@ -46,6 +47,7 @@ use crate::effect::{Effect, ScriptTrace, TimeClass};
 use crate::txn::messages::{Purpose, StepResult, StepTicket, TxnOutput};
 use crate::txn::queue::{Expiry, Lane, QueuedRequest, RequestQueue, Schedule};
 use decisions::Decisions;
+use linger::Linger;
 use locking::Locking;
 
 /// The time limit of one execution of a script.
@@ -218,6 +220,7 @@ pub(super) struct Coordinator {
     speculate_until: Instant,
     /// The time of each participant's last answer to a step.
     answered_at: BTreeMap<GroupId, Instant>,
+    linger: Option<Linger>,
     /// Whether something has changed that may let a batch start.
     may_start: bool,
 }
@@ -242,9 +245,9 @@ impl Coordinator {
         self.barrier_aborts_until = now + BARRIER_ABORTS_FOR;
     }
 
-    /// Returns when the next scan for unfinished transactions is due.
-    pub(super) fn scan_at(&self) -> Instant {
-        self.decisions.scan_at()
+    /// Returns when a delayed batch or the next scan for unfinished transactions is due.
+    pub(super) fn deadline(&self) -> Instant {
+        self.decisions.scan_at().min(self.linger.map_or(Instant::MAX, |linger| linger.until))
     }
 
     /// Records a conflict or a refusal, which makes the next batches try their locks first.
@@ -275,7 +278,7 @@ impl Coordinator {
         self.batches.len() < BATCHES_MAX
             && match lane {
                 // A script may use any key, so each batch must see the effects of the previous one.
-                Lane::Local => count(lane, is_running) == 0,
+                Lane::Local => count(lane, is_running) == 0 && self.linger.is_none(),
                 Lane::Blocked => true,
                 Lane::Distributed => {
                     let is_starting = |phase: &Phase| {
@@ -292,13 +295,15 @@ impl Coordinator {
 impl Group {
     /// Starts the batches that are ready to run.
     pub(super) fn begin_batches(&mut self, node: &mut GroupContext<'_>) {
+        let Coordinator { linger, queue, may_start, .. } = &mut self.leading.coordinator;
+        *may_start |= linger.take_if(|it| it.is_over(queue.waiting_len(), node.now)).is_some();
         if !self.may_execute() {
             return;
         }
         if !std::mem::take(&mut self.leading.coordinator.may_start) || !self.is_leader() {
             return;
         }
-        while self.leading.coordinator.queue.has_waiting() {
+        while self.leading.coordinator.queue.waiting_len() > 0 {
             let mut queue = std::mem::take(&mut self.leading.coordinator.queue);
             let coordinator = &self.leading.coordinator;
             // Other writes do not wait for a slow request until it has lost to them.
