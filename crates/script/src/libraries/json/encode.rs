@@ -44,9 +44,13 @@ impl Encoder<'_> {
                     let text = format!("Cannot serialise, excessive nesting ({depth})");
                     return Err(fail(self.lua, &text));
                 }
-                match self.array_length(table)? {
+                // The first key of most objects shows that they are no arrays.
+                let mut pairs = table.pairs().peekable();
+                let is_object =
+                    table.raw_len() == 0 && matches!(pairs.peek(), Some(Ok((Value::String(_), _))));
+                match if is_object { None } else { self.array_length(table)? } {
                     Some(length) if length > 0 => self.array(table, length, depth)?,
-                    _ => self.object(table, depth)?,
+                    _ => self.object(pairs, depth)?,
                 }
             }
             other => return Err(self.unsupported(other, "type not supported")),
@@ -102,10 +106,14 @@ impl Encoder<'_> {
         self.out.push(b']')
     }
 
-    fn object(&mut self, table: &Table, depth: i32) -> Result<()> {
+    fn object(
+        &mut self,
+        pairs: impl Iterator<Item = Result<(Value, Value)>>,
+        depth: i32,
+    ) -> Result<()> {
         self.out.push(b'{')?;
         let mut is_first = true;
-        for pair in table.pairs::<Value, Value>() {
+        for pair in pairs {
             let (key, value) = pair?;
             if !std::mem::take(&mut is_first) {
                 self.out.push(b',')?;
