@@ -6,14 +6,15 @@ use std::time::Duration;
 use std::{io, thread};
 
 use kontiki_bench::allocations::Counting;
-use mimalloc::MiMalloc;
 use mimalloc::sys::{
     mi_option_arena_purge_immediate_size, mi_option_purge_delay, mi_option_remap_threshold,
 };
 
+use crate::prefetching::PrefetchingMiMalloc;
+
 /// The global allocator. It counts allocations while `bench raft` enables counting.
 #[global_allocator]
-static ALLOCATOR: Counting<MiMalloc> = Counting(MiMalloc);
+static ALLOCATOR: Counting<PrefetchingMiMalloc> = Counting(PrefetchingMiMalloc);
 
 /// The interval at which freed memory returns to the system. It is mimalloc's default delay.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,6 +4,7 @@
 //! crate that declares it, and a generic or `async` function with the crate that calls it.
 
 mod allocator;
+mod prefetching;
 
 pub use allocator::{release_memory_eagerly, release_memory_in_background};
 
