@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Many kinds of command, as a ratio to one Redis that syncs every write, to find the worst gap.
 
-Each workload runs redis-benchmark against Redis, one node and three nodes, in turns. Later workloads
-read what earlier ones have written, and the stores keep their data from round to round.
+Each workload runs redis-benchmark against Redis, one node and three nodes, in turns. Later
+workloads read what earlier ones have written, and the stores keep their data from round to round.
 
 Needs: cargo build --release; redis-server and redis-benchmark in PATH.
 """
