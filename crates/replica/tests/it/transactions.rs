@@ -276,5 +276,5 @@ fn scripts_after_a_large_batch_wait_briefly_for_others() {
     let ticket = send(&mut world, 1)[0];
     world.run(3 + 2 + 1);
     let count = Reply::Array(vec![Reply::Integer(25)]);
-    assert_eq!(world.take_answer(leader, ticket), Some(Response::Reply(count)));
+    assert!(matches!(world.take_answer(leader, ticket), Some(Response::Reply(it)) if it == count));
 }
