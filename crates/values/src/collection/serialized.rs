@@ -196,8 +196,11 @@ mod tests {
     use crate::collection::set::Set;
     use crate::collection::sorted_set::{Scored, SortedSet};
 
+    /// Returns the name of the element with a number.
+    type Naming = fn(usize) -> Bytes;
+
     /// Builds a collection of each layout, with the elements that have these numbers.
-    fn collections(numbers: &[usize]) -> [(Value, fn(usize) -> Bytes); 5] {
+    fn collections(numbers: &[usize]) -> [(Value, Naming); 5] {
         fn word(number: usize) -> Bytes {
             format!("{}{number}", "w".repeat(number % 30)).into()
         }
