@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_apply::Event;
-use kontiki_commands::Access;
+use kontiki_commands::{Access, Proposal};
 use kontiki_driver::{Exit, Input, ShutdownPhase};
 use kontiki_replica::EventSetting;
 use kontiki_storage::engine::MemoryEngine;
 use kontiki_types::{ClusterVersion, GroupId, Incarnation, Instant, NodeId, Slot};
 use kontiki_wal::disk::{Crash, SimDisk};
 
+use super::node::NodeOutput;
 use super::{GROUP, Node, StoreCluster, startup};
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
@@ -162,7 +163,20 @@ impl StoreCluster {
             node.message_counts =
                 running.message_counts.take().filter(|_| survives).unwrap_or_default();
             let disk = node.disk.clone();
-            node.engine = Some(running.lose_power(&disk, &mut self.random));
+            let (engine, outputs) = running.lose_power(&disk, &mut self.random);
+            node.engine = Some(engine);
+            // These entries may survive in the state, and perhaps no other replica has applied them.
+            for output in outputs {
+                if let NodeOutput::Applied { group, entry: (entry, Some(payload)), .. } = output
+                    && let Some(version) = Proposal::raises_to(&payload)
+                {
+                    self.checks
+                        .entry(group)
+                        .or_default()
+                        .cluster_version
+                        .raises(entry.index, version);
+                }
+            }
         }
         node.disk = node.disk.crash(crash);
         node.paused_until = Instant(0);

@@ -423,17 +423,22 @@ impl Running {
     }
 
     /// Simulates a power loss. In-flight work of the log or the apply stage takes partial effect,
-    /// and a random prefix of the engine's unpersisted commits survives.
-    pub(super) fn lose_power(mut self, disk: &SimDisk, random: &mut Random) -> MemoryEngine {
+    /// and a random prefix of the engine's unpersisted commits survives. Also returns the outputs of
+    /// that work, which must not be executed.
+    pub(super) fn lose_power(
+        mut self,
+        disk: &SimDisk,
+        random: &mut Random,
+    ) -> (MemoryEngine, Vec<NodeOutput>) {
         if self.threads.has_tasks() && random.chance(700) {
             disk.cut_power_after(random.below(8));
-            // The node is crashing, so its outputs and errors are irrelevant.
+            // The node is crashing, so its errors are irrelevant.
             let _ = self.drain_threads();
         } else {
             self.log.lose_power(disk);
         }
         let engine = self.stage.stage.engine();
-        engine.crash(|_, commits| random.below(commits as u64 + 1) as usize)
+        (engine.crash(|_, commits| random.below(commits as u64 + 1) as usize), self.outputs)
     }
 
     /// Returns the sizes that must stay bounded: log segment bytes, queued inputs and connections.
