@@ -112,6 +112,9 @@ fn function_environment_matches_scripts() {
     };
     for (body, expected) in [
         ("return cjson.encode({#keys, args[1]})", "[1,\"a\"]"),
+        ("return cjson.encode({[1800000000000] = 1})", "{\"1800000000000\":1}"),
+        ("return cjson.encode({7, [2^31] = 1})", "{\"1\":7,\"2147483648\":1}"),
+        ("return cjson.encode({[2^31 - 1] = 1})", "excessively sparse array"),
         ("return KEYS", "nonexistent global variable 'KEYS' script: f, on @user_function:3."),
         ("return loadstring('return KEYS')()", "nonexistent global variable 'KEYS'"),
         ("x = 1", "Attempt to modify a readonly table"),

@@ -63,7 +63,7 @@ impl Encoder<'_> {
     }
 
     /// Returns the largest key if the table is an array, meaning that all keys are positive
-    /// integers.
+    /// 32-bit integers. As in Redis on x86-64, a larger one, such as a timestamp, makes it an object.
     fn array_length(&self, table: &Table) -> Result<Option<usize>> {
         let (mut largest, mut items, mut is_array) = (0, 0_usize, true);
         table.for_each(|key: Value, _: Value| {
@@ -72,8 +72,8 @@ impl Encoder<'_> {
                 Value::Number(index) if index.fract() == 0.0 => Some(index as i64),
                 _ => None,
             };
-            match index.and_then(|index| usize::try_from(index).ok()).filter(|index| *index > 0) {
-                Some(index) => largest = largest.max(index),
+            match index.and_then(|index| i32::try_from(index).ok()).filter(|index| *index > 0) {
+                Some(index) => largest = largest.max(index as usize),
                 None => is_array = false,
             }
             items += 1;
