@@ -41,15 +41,15 @@ ON_A_FOLLOWER = PIPELINED_SET._replace(name="pipelined `SET`, on a follower")
 # The limits by the number of nodes.
 LIMITS = {
     1: {
-        PIPELINED_SET: 9_200,
-        PIPELINED_GET: 5_000,
+        PIPELINED_SET: 9_000,
+        PIPELINED_GET: 4_900,
         Workload("`ZADD` on one large key", 64, 1, 6_400, ZADD): 35_000,
         Workload("a rate limiter's script", 64, 1, 3_200, SCRIPT): 80_000,
     },
     3: {
         ON_A_FOLLOWER: 5_300,
-        Workload("one client's `SET`, on the leader", 1, 1, 400, SET): 85_000,
-        Workload("one client's `GET`, on the leader", 1, 1, 400, GET): 50_000,
+        Workload("one client's `SET`, on the leader", 1, 1, 400, SET): 80_000,
+        Workload("one client's `GET`, on the leader", 1, 1, 400, GET): 48_000,
     },
 }
 
