@@ -35,8 +35,8 @@ use crate::effect::Effect;
 use crate::group::{Group, SCRIPT_TIMEOUT, staging_time};
 use crate::peer::ForwardedAnswer;
 use crate::routed_request::{ReturnReason, Returned, Routed, needs_leader, timeout_failure};
-use crate::routing::ReadRounds;
 use crate::routing::forwarding::InFlight;
+use crate::routing::{Change, ReadRounds};
 use crate::txn::messages::StepResult;
 
 // Submission.
@@ -475,7 +475,7 @@ impl Core {
             self.queues.returned.push_back(request.into_returned(ReturnReason::Moved));
         }
         self.with_read_rounds(ReadRounds::dissolve_moved);
-        self.router.reset_backoffs(self.context.now, |_| true);
+        self.router.reset_backoffs(Change::Ownership, self.context.now, |_| true);
         self.reregister_for_owners();
         self.drain_returned();
     }
@@ -498,7 +498,12 @@ impl Core {
     /// Reports that a group's slot ownership state has changed, so its parked slots should be
     /// probed again.
     pub fn ownership_changed(&mut self, group: GroupId) {
-        if self.router.reset_backoffs(self.context.now, |target| {
+        self.probe_again(group, Change::Ownership);
+    }
+
+    /// Brings the probes of a group's parked slots forward.
+    pub(super) fn probe_again(&mut self, group: GroupId, change: Change) {
+        if self.router.reset_backoffs(change, self.context.now, |target| {
             self.context.gossip.owner(target) == Some(group)
         }) {
             self.router.schedule(self.context.now);

@@ -9,12 +9,13 @@ use super::internal::InternalCaller;
 use crate::effect::ScriptTrace;
 use crate::peer::ForwardedAnswer;
 use crate::routed_request::Routed;
+use crate::routing::Change;
 use crate::txn::messages::{LockMessage, LockMessageKind, StepResult, StepTicket, TxnOutput};
 
 impl Core {
     /// Reports that a group's locks or commit records have changed.
     pub fn txns_changed(&mut self, group: GroupId) {
-        self.ownership_changed(group);
+        self.probe_again(group, Change::Transactions);
         self.with_group(group, |group, node| {
             group.retry_locked_reads(node);
             group.schedule_recovery(node);

@@ -20,6 +20,7 @@ use parked::{PROBE_BACKOFF_MIN, ParkedRequests};
 
 pub(crate) use batching::WriteBatcher;
 pub(crate) use forwarding::Forwarder;
+pub(crate) use parked::Change;
 pub(crate) use read_rounds::ReadRounds;
 pub(crate) use reply_window::ReplyWindows;
 pub(crate) use write_rounds::WriteRounds;
@@ -149,7 +150,7 @@ impl Router {
     /// Resets the probe backoff of one target.
     pub(crate) fn reset_backoff(&mut self, target: Target, now: Instant) {
         if let Some(parked) = self.parked.get_mut(&target) {
-            parked.reset_backoff(now);
+            parked.reset_backoff(Change::Ownership, now);
         }
     }
 
@@ -157,12 +158,13 @@ impl Router {
     /// any.
     pub(crate) fn reset_backoffs(
         &mut self,
+        change: Change,
         now: Instant,
         predicate: impl Fn(Target) -> bool,
     ) -> bool {
         let mut has_matched = false;
         for (_, parked) in self.parked.iter_mut().filter(|(target, _)| predicate(**target)) {
-            parked.reset_backoff(now);
+            parked.reset_backoff(change, now);
             has_matched = true;
         }
         has_matched

@@ -21,6 +21,17 @@ pub(super) struct ParkedRequests {
     pub(super) not_before: Instant,
     /// Backoff after the next failed probe.
     backoff: Duration,
+    /// Whether a write has been parked here. It may be in flight as the probe.
+    has_had_write: bool,
+}
+
+/// A reason why a slot may be served again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    /// Its owner or its migration state has changed.
+    Ownership,
+    /// Its group's locks, staged chunks or commit records have changed.
+    Transactions,
 }
 
 /// Initial backoff between probes.
@@ -32,7 +43,14 @@ const PROBE_BACKOFF_MAX: Duration = Duration::from_millis(64);
 impl ParkedRequests {
     pub(super) fn new(not_before: Instant) -> Self {
         let (writes, reads) = (BTreeMap::new(), VecDeque::new());
-        Self { writes, reads, probe: None, not_before, backoff: PROBE_BACKOFF_MIN }
+        Self {
+            writes,
+            reads,
+            probe: None,
+            not_before,
+            backoff: PROBE_BACKOFF_MIN,
+            has_had_write: false,
+        }
     }
 
     /// Returns whether no probe is in flight and the backoff has passed.
@@ -47,8 +65,15 @@ impl ParkedRequests {
     }
 
     /// Resets the backoff, because the slot may be served again.
-    pub(super) fn reset_backoff(&mut self, now: Instant) {
-        (self.not_before, self.backoff) = (now, PROBE_BACKOFF_MIN);
+    ///
+    /// A write that probes may itself change the transactions, as a large one does by its chunks. Such
+    /// a change therefore brings forward only the first few attempts of a write.
+    pub(super) fn reset_backoff(&mut self, change: Change, now: Instant) {
+        if change == Change::Ownership || !self.has_had_write || !self.reads.is_empty() {
+            (self.not_before, self.backoff) = (now, PROBE_BACKOFF_MIN);
+        } else if self.backoff < PROBE_BACKOFF_MAX {
+            self.not_before = now;
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -68,6 +93,7 @@ impl ParkedRequests {
                 let superseded = self.writes.remove(&id);
                 routed.attempts += superseded.as_ref().map_or(0, |superseded| superseded.attempts);
                 self.writes.insert(id, routed);
+                self.has_had_write = true;
                 superseded
             }
         }

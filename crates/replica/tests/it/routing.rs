@@ -527,6 +527,14 @@ fn parked_requests_probe_cheaply() {
     let new_entries = entries(&world) - before;
     assert!((10..100).contains(&new_entries), "{new_entries} entries");
     assert_eq!(world.core(6).routed_requests() as u64, CLIENTS);
+    // The chunks of a large probe change the transactions, which must not cause the next probe.
+    let before = entries(&world);
+    for _ in 0..500 {
+        world.core(6).txns_changed(GroupId(2));
+        world.run(1);
+    }
+    let new_entries = entries(&world) - before;
+    assert!((3..25).contains(&new_entries), "{new_entries} entries");
     // A read is preferred as the probe.
     let read = world.request(6, slot_target(&key), get(&key));
     world.run(100);
