@@ -27,6 +27,10 @@ pub(crate) const WINDOW_BYTES: u32 = 16 << 20;
 /// The maximum HTTP/2 frame size. Large frames save system calls on large messages.
 pub(crate) const FRAME_BYTES: u32 = 1 << 20;
 
+/// The timeout of a TLS handshake, during which no keepalive pings detect a silent server. The port of
+/// a node that is starting accepts connections, but answers none.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
+
 /// A channel that attaches a [`Token`] to each call. The generated clients accept it:
 /// `KvClient::new(connect(..).await?)`.
 pub type Authenticated = InterceptedService<Channel, Token>;
@@ -70,7 +74,11 @@ fn connector(connect_timeout: Duration) -> HttpConnector<Resolver> {
     connector
 }
 
-fn endpoint(address: &str, tls: Option<&Tls>) -> Result<Endpoint, SecurityError> {
+fn endpoint(
+    address: &str,
+    tls: Option<&Tls>,
+    handshake_timeout: Duration,
+) -> Result<Endpoint, SecurityError> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
         .map_err(|_| SecurityError::Address)?
@@ -81,7 +89,9 @@ fn endpoint(address: &str, tls: Option<&Tls>) -> Result<Endpoint, SecurityError>
         .keep_alive_timeout(Duration::from_secs(4))
         .keep_alive_while_idle(true);
     match tls {
-        Some(tls) => endpoint.tls_config(tls.client()?).map_err(SecurityError::Unusable),
+        Some(tls) => endpoint
+            .tls_config(tls.client()?.timeout(handshake_timeout))
+            .map_err(SecurityError::Unusable),
         None => Ok(endpoint),
     }
 }
@@ -130,7 +140,8 @@ pub fn connect_lazy_with_window(
     connect_timeout: Duration,
     window_bytes: u32,
 ) -> Result<Authenticated, SecurityError> {
-    let endpoint = endpoint(address, tls)?.initial_stream_window_size(window_bytes);
+    let endpoint =
+        endpoint(address, tls, HANDSHAKE_TIMEOUT)?.initial_stream_window_size(window_bytes);
     let channel = endpoint.connect_with_connector_lazy(connector(connect_timeout));
     Ok(InterceptedService::new(channel, Token::new(token)))
 }
@@ -149,7 +160,7 @@ pub fn connect_lazy_watched(
     received: Arc<AtomicU64>,
 ) -> Result<Authenticated, SecurityError> {
     const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
-    let endpoint = endpoint(address, tls)?.initial_stream_window_size(window_bytes);
+    let endpoint = endpoint(address, tls, NEVER)?.initial_stream_window_size(window_bytes);
     let connector = WatchedConnector { inner: connector(connect_timeout), received };
     let channel = endpoint.keep_alive_timeout(NEVER).connect_with_connector_lazy(connector);
     Ok(InterceptedService::new(channel, Token::new(token)))
@@ -168,8 +179,9 @@ pub async fn connect(
     tls: Option<&Tls>,
     connect_timeout: Duration,
 ) -> Result<Authenticated, ConnectError> {
-    let channel =
-        endpoint(address, tls)?.connect_with_connector(connector(connect_timeout)).await?;
+    let channel = endpoint(address, tls, HANDSHAKE_TIMEOUT)?
+        .connect_with_connector(connector(connect_timeout))
+        .await?;
     Ok(InterceptedService::new(channel, Token::new(token)))
 }
 

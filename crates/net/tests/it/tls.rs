@@ -98,6 +98,19 @@ async fn clients_and_peers_use_tls() {
     AdminClient::new(channel).hello(HelloRequest::default()).await.expect("a certificate");
 }
 
+/// Two nodes that start together call each other before either serves.
+#[tokio::test]
+async fn call_fails_if_the_server_never_answers_the_handshake() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = silent.local_addr().expect("an address").to_string();
+    let tls = Tls { authority: Some(Authority::new().pem()), ..Tls::default() };
+    let channel = kontiki_net::connect_lazy(&address, None, Some(&tls), TIMEOUT).expect("valid");
+    let mut admin = AdminClient::new(channel);
+    let call = admin.hello(HelloRequest::default());
+    let result = tokio::time::timeout(std::time::Duration::from_secs(60), call).await;
+    result.expect("no hang").expect_err("no answer");
+}
+
 #[tokio::test]
 async fn certificate_does_not_replace_the_password() {
     let (authority, password) = (Authority::new(), Secret::new("password"));
