@@ -70,7 +70,7 @@ extraVolumes: []
 extraVolumeMounts: []
 
 persistence:
-  # To change it later, see docs/operate/deploy.md#enlarging-volumes.
+  # To change it later, see docs/operate/kubernetes.md#enlarging-volumes.
   size: 10Gi
   storageClass: ""
 

@@ -62,7 +62,7 @@ WARNING: a node with settings.memory {{ $memory }} can exceed resources.limits.m
 {{- $values := .root.Values -}}
 {{- $size := (first .live.volumeClaimTemplates).spec.resources.requests.storage -}}
 {{- if ne (include "kontiki.quantityBytes" $size) (include "kontiki.quantityBytes" $values.persistence.size) -}}
-{{- fail (printf "persistence.size cannot change from %v to %v while the StatefulSet exists: see docs/operate/deploy.md#enlarging-volumes" $size $values.persistence.size) -}}
+{{- fail (printf "persistence.size cannot change from %v to %v while the StatefulSet exists: see docs/operate/kubernetes.md#enlarging-volumes" $size $values.persistence.size) -}}
 {{- end -}}
 {{- $container := first .live.template.spec.containers -}}
 {{- $from := include "kontiki.tlsMode" $container -}}
@@ -72,7 +72,7 @@ WARNING: a node with settings.memory {{ $memory }} can exceed resources.limits.m
 {{- /* Pods in maintenance have no `args`. Stopped nodes may skip steps. */ -}}
 {{- $isRolling := and $container.args (gt (int .live.replicas) 1) (int $values.nodes) (not $values.maintenance) -}}
 {{- if and $isRolling (or (gt $distance 1) (lt $distance -1)) -}}
-{{- fail (printf "TLS cannot change from %s to %s in one upgrade, since old and new pods could not connect: step through tls.mode, as in docs/operate/deploy.md#enabling-tls" $from $to) -}}
+{{- fail (printf "TLS cannot change from %s to %s in one upgrade, since old and new pods could not connect: step through tls.mode, as in docs/operate/kubernetes.md#enabling-tls" $from $to) -}}
 {{- end -}}
 {{- end -}}
 

@@ -404,12 +404,12 @@ fn check_rotation(release: &mut Release) {
     }
 }
 
-/// Runs the recovery commands of docs/operate/deploy.md, with a stand-in for `kubectl exec`.
+/// Runs the recovery commands of docs/operate/kubernetes.md, with a stand-in for `kubectl exec`.
 fn check_recovery(release: &mut Release) {
     const KUBECTL: &str = r#"kontiki() { "$0" "$@"; }
         kubectl() ( shift; [ "$1" != -i ] || shift; cd "volume-${1##*-}"; shift 2; "$@" )"#;
-    let page = fs::read_to_string(project("docs/operate/deploy.md")).expect("the page");
-    let (_, section) = page.split_once("### Recovering").expect("the section");
+    let page = fs::read_to_string(project("docs/operate/kubernetes.md")).expect("the page");
+    let (_, section) = page.split_once("## Recovering").expect("the section");
     let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let [stop, recover, distribute, start] = blocks.collect::<Vec<_>>()[..] else {
         panic!("the page has changed")

@@ -105,9 +105,9 @@ fn grow_shrink_and_restart(groups: u64) {
     let Some(mut nodes) = cluster(3, groups) else { return };
     (4..=5).for_each(|id| start(&mut nodes, id, 5, groups));
     nodes.await_ready();
-    succeed(&nodes, 5, &documented("operate/deploy.md", "kontiki cluster remove-node --node 5"));
+    succeed(&nodes, 5, &documented("operate/scale.md", "kontiki cluster remove-node --node 5"));
     await_removal(&mut nodes, 5);
-    succeed(&nodes, 1, &documented("operate/deploy.md", "kontiki cluster resize"));
+    succeed(&nodes, 1, &documented("operate/scale.md", "kontiki cluster resize"));
     await_removal(&mut nodes, 4);
     assert!(await_healthy(&nodes, 2).contains("any one node"));
 
@@ -128,7 +128,7 @@ fn grow_shrink_and_restart(groups: u64) {
 
     start(&mut nodes, 5, 5, groups);
     await_removal(&mut nodes, 5);
-    succeed(&nodes, 1, &documented("operate/deploy.md", "kontiki cluster add-node --node 5"));
+    succeed(&nodes, 1, &documented("operate/scale.md", "kontiki cluster add-node --node 5"));
     start(&mut nodes, 5, 5, groups);
     nodes.await_voters(1, |groups| groups.iter().any(|voters| voters.contains(&5)));
     assert_value(&nodes, 5, "second");
@@ -264,9 +264,9 @@ fn manual_membership_follows_the_page_and_the_help() {
     let settings = format!("{}join = \"{}\"", identity(&nodes, 4), nodes.grpc(2));
     start_with(&mut nodes, 4, &settings);
     nodes.await_ready();
-    let add = documented("operate/deploy.md", "add-replica --node N").replace('N', "4");
+    let add = documented("operate/scale.md", "add-replica --node N").replace('N', "4");
     succeed(&nodes, 1, &format!("kontiki cluster {add}"));
-    let remove = documented("operate/deploy.md", "kontiki cluster remove-node --node N");
+    let remove = documented("operate/scale.md", "kontiki cluster remove-node --node N");
     succeed(&nodes, 1, &remove.replace('N', "1"));
     await_removal(&mut nodes, 1);
     nodes.await_voters(4, |groups| groups == [[2, 3, 4]]);

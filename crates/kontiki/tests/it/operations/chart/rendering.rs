@@ -166,7 +166,7 @@ fn volume_size_changes_only_without_the_stateful_set() {
     let Some(mut chart) = Chart::new() else { return };
     assert!(chart.render("persistence.size=20Gi").expect("manifests").contains("storage: 20Gi"));
     chart.deploy(None);
-    chart.assert_refused("persistence.size=20Gi", "deploy.md#enlarging-volumes");
+    chart.assert_refused("persistence.size=20Gi", "kubernetes.md#enlarging-volumes");
     chart.render("persistence.size=10240Mi").expect("the same size");
 }
 
@@ -178,8 +178,8 @@ fn tls_is_enabled_by_the_documented_steps() {
     chart.assert_refused("tls.existingSecret=tls", "from off to require");
     chart.render("tls.existingSecret=tls,maintenance=true").expect("stopped nodes");
 
-    let page = fs::read_to_string(project("docs/operate/deploy.md")).expect("the page");
-    let section = page.split("\n### ").find(|it| it.starts_with("Enabling TLS"));
+    let page = fs::read_to_string(project("docs/operate/kubernetes.md")).expect("the page");
+    let section = page.split("\n## ").find(|it| it.starts_with("Enabling TLS"));
     let commands = section.expect("the section").split("--set ").skip(1);
     let steps: Vec<&str> = commands.filter_map(|rest| rest.split(' ').next()).collect();
     for (step, mode) in ["allow", "prefer", "require", "require"].into_iter().enumerate() {
