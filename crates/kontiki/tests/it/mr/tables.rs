@@ -295,7 +295,7 @@ fn unused_options_are_refused() {
 /// The recipe for a join in the manual.
 #[test]
 fn documented_join_works() {
-    let manual = include_str!("../../../../../docs/guide/tables-and-batches.md");
+    let manual = include_str!("../../../../../docs/guide/tables.md");
     let (_, recipe) = manual.split_once("```sh\n").expect("a recipe");
     let (recipe, _) = recipe.split_once("```").expect("its end");
     let dir = Directory::with_files(&[
