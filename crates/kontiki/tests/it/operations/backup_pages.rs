@@ -111,10 +111,13 @@ fn backup_and_restore() {
     }
     let (_root, dir) = temp_dir();
     let operator = Operator::new(dir, 1);
+    let export = page("guide/import-and-export.md");
     let page = page("operate/backup-and-recovery.md");
     // Recovery needs stopped nodes, and has its own test.
     operator.follow(page.split_once("\n## Recovering from quorum loss").expect("the section").0);
-    // The page's example names a prefix, and its text also promises an object.
+    let section = export.split("\n## ").find(|it| it.starts_with("Exporting to an RDB file"));
+    operator.follow(section.expect("the section"));
+    // The backup page's example names a prefix, and its text also promises an object.
     operator.start_node(&format!("restore-from = \"s3://{BUCKET}/store.backup\""));
 }
 
