@@ -179,7 +179,7 @@ sections! {
     }
     "Cluster" {
         /// Number of nodes, with ids from 1. Enables [automatic
-        /// membership](../operate/deploy.md#automatic-membership): with the same settings
+        /// membership](../operate/scale.md#automatic-membership): with the same settings
         /// everywhere, an empty node bootstraps, joins or replaces its lost disk by itself. Needs
         /// `peer-template`, or a `peer` for each node.
         cluster_size: Option<u64> = None, "3";
@@ -193,15 +193,15 @@ sections! {
         /// belongs to a cluster, or with `join`.
         bootstrap: bool = false, "true";
         /// The number of data groups to shard the slots over. With `"auto"`, it
-        /// [follows the number of nodes](../operate/deploy.md#automatic-sharding), once all nodes have
+        /// [follows the number of nodes](../operate/scale.md#automatic-sharding), once all nodes have
         /// that value. A number applies only to a new cluster, and must be the same on all initial
         /// members. With 1, the store is unsharded. SIGHUP reloads the setting.
         groups: Groups = Groups::Fixed(1), "\"auto\"";
         /// Time without progress after which a node's replicas are
-        /// [rebuilt](../operate/deploy.md#repair) on other nodes. `0s` disables that. A value takes effect once all nodes have it, and SIGHUP reloads
+        /// [rebuilt](../operate/scale.md#repair) on other nodes. `0s` disables that. A value takes effect once all nodes have it, and SIGHUP reloads
         /// it. Default: 10 minutes with `groups = "auto"`, and otherwise disabled.
         replace_after: Option<OrZero<Duration>> = None, "\"10m\"";
-        /// [Replicas per group](../operate/deploy.md#replication-factor), at most one per node. The
+        /// [Replicas per group](../operate/scale.md#replication-factor), at most one per node. The
         /// setting is [cluster-wide](../operate/deploy.md#cluster-wide-settings), and SIGHUP reloads it.
         /// Default: a new store gets 3 unless `groups` is 1, and otherwise one on
         /// each node.
@@ -396,7 +396,7 @@ sections! {
         restore_allow_partial: bool = false, "true";
     }
     "Console" {
-        /// Serve the [web console](../operate/monitor.md) and `/api` on `listen-http`.
+        /// Serve the [web console](../operate/console.md) and `/api` on `listen-http`.
         console: bool = true, "false";
         /// Comma-separated host names under which the console may be opened. IP addresses,
         /// `localhost` and the advertised host always work.
