@@ -27,6 +27,7 @@ mod overload;
 mod pipelines;
 mod probes;
 mod random_scripts;
+mod recipes;
 mod resources;
 mod script_effects;
 mod script_limits;
