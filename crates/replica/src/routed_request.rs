@@ -34,12 +34,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use kontiki_commands::command::Read;
 use kontiki_commands::command::run::AwaitedKeys;
-use kontiki_commands::{Body, Proposal};
 use kontiki_kv::SlotState;
-use kontiki_routing::{Caller, Failure, PendingRead, RETENTION_MILLIS, RequestBody, Target};
+use kontiki_routing::{Caller, Failure, PendingRead, RequestBody, Target, renew_deadline};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Incarnation, Instant, LogTime, Slot};
 
@@ -65,9 +63,8 @@ impl Routed {
         if let (RequestBody::Write(write), Some(timestamp), 0) =
             (&mut self.request, timestamp, self.attempts)
             && write.client.incarnation == me
-            && let Some(proposal) = renew_deadline(&write.proposal, timestamp)
         {
-            write.proposal = proposal;
+            renew_deadline(&mut write.proposal, timestamp, timestamp);
         }
         self
     }
@@ -94,19 +91,6 @@ pub(crate) fn is_ordered(caller: Caller, to: Target, read: &Read, is_sharded: bo
 /// Returns whether only the leader can answer a read, from its clock or its wait queue.
 pub(crate) fn needs_leader(read: &Read) -> bool {
     read.counts_down() || read.data::<AwaitedKeys>().is_some()
-}
-
-/// Returns the proposal with a fresh deadline, if it is a write whose deadline has expired.
-pub(crate) fn renew_deadline(proposal: &Bytes, log_time: LogTime) -> Option<Bytes> {
-    let Ok(Proposal { timestamp, body: Body::Write(mut request) }) = Proposal::decode(proposal)
-    else {
-        return None;
-    };
-    if request.deadline >= log_time {
-        return None;
-    }
-    request.deadline = LogTime(log_time.0.saturating_add(RETENTION_MILLIS));
-    Some(Proposal { timestamp, body: Body::Write(request) }.to_bytes())
 }
 
 /// Returns the timeout error: `Unknown` if the write may be in a log, otherwise `Unavailable`.

@@ -19,6 +19,6 @@ pub use message::{Message, MessageBytes, Topic};
 pub use node_info::{NodeInfo, Readiness};
 pub use request::{
     CONTROLLER, Caller, FIRST_GROUP, PendingRead, RETENTION_MILLIS, Request, RequestBody, Response,
-    SessionWrite, Target,
+    SessionWrite, Target, renew_deadline,
 };
 pub use table::{GroupPlacement, RoutingTable, SlotMapCache, Unserved};

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_commands::command::{Read, Write};
-use kontiki_commands::{Proposal, WriteRequest};
+use kontiki_commands::{Body, Proposal, WriteRequest};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
 use kontiki_values::Reply;
 
@@ -181,6 +181,26 @@ impl Response {
 /// to tolerate clock skew.
 pub const RETENTION_MILLIS: u64 = 30_000;
 
+/// Restarts the retry window of an encoded write at `now`, if its deadline is before `due`. Returns
+/// whether it did. No copy of the write may have taken effect, or be able to.
+pub fn renew_deadline(proposal: &mut Bytes, now: LogTime, due: LogTime) -> bool {
+    let Ok(Proposal { timestamp, body: Body::Write(mut request) }) = Proposal::decode(proposal)
+    else {
+        return false;
+    };
+    if request.deadline >= due {
+        return false;
+    }
+    request.deadline = LogTime(now.0.saturating_add(RETENTION_MILLIS));
+    // Without the command's reference to the buffer, a large write need not be copied.
+    request.command = Bytes::new();
+    let header = Proposal::write(timestamp, request).to_bytes();
+    let mut renewed = Vec::from(std::mem::take(proposal));
+    renewed[..header.len()].copy_from_slice(&header);
+    *proposal = renewed.into();
+    true
+}
+
 /// A pending read.
 #[derive(Debug)]
 pub struct PendingRead {
@@ -192,4 +212,25 @@ pub struct PendingRead {
     pub to: Target,
     /// The deadline, after which the read fails.
     pub deadline: Instant,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn proposal(now: u64) -> Bytes {
+        let (client, slot) = (ClientId::default(), Slot::of(b"k"));
+        SessionWrite::from_encoded(vec![7; 100], client, Seq(2), Seq(1), slot, LogTime(now))
+            .proposal
+    }
+
+    #[test]
+    fn renewal_changes_only_a_deadline_that_is_due_and_keeps_the_buffer() {
+        let mut write = proposal(0);
+        let buffer = write.as_ptr();
+        assert!(!renew_deadline(&mut write, LogTime(5), LogTime(RETENTION_MILLIS)));
+        assert_eq!(write, proposal(0));
+        assert!(renew_deadline(&mut write, LogTime(5), LogTime(RETENTION_MILLIS + 1)));
+        assert_eq!((write.as_ptr(), &write), (buffer, &proposal(5)));
+    }
 }

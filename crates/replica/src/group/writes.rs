@@ -11,7 +11,9 @@ use kontiki_commands::command::txn::vote::DryRun;
 use kontiki_commands::{Body, Check, Checked, Proposal};
 use kontiki_kv::{Outcome, Verdict};
 use kontiki_raft::{Reason, Refused};
-use kontiki_routing::{Caller, Failure, PendingRead, RequestBody, Response, SessionWrite, Target};
+use kontiki_routing::{
+    Caller, Failure, PendingRead, RequestBody, Response, SessionWrite, Target, renew_deadline,
+};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, Index, Instant, LogId, LogTime, NodeId, Term};
 use kontiki_values::Reply;
@@ -21,7 +23,7 @@ use super::write_table::{Id, WriteTable};
 use super::{Group, GroupContext, QUEUED_MAX};
 use crate::ownership::required_version_of_call;
 use crate::peer::Refusal;
-use crate::routed_request::{ReturnReason, Returned, Routed, renew_deadline, timeout_failure};
+use crate::routed_request::{ReturnReason, Returned, Routed, timeout_failure};
 use crate::txn::locks::QueuedWrite;
 use crate::txn::messages::TxnOutput;
 
@@ -149,13 +151,7 @@ impl PendingWrite {
     /// pending here. Then this replica has seen every entry that holds the write, none took effect,
     /// and none ever will, given the expired deadline. A copy in another group's log still could.
     fn renew(&mut self, log_time: LogTime) -> bool {
-        let is_safe = self.is_new && !self.skipped;
-        let Some(renewed) = is_safe.then(|| renew_deadline(&self.proposal, log_time)).flatten()
-        else {
-            return false;
-        };
-        self.proposal = renewed;
-        true
+        self.is_new && !self.skipped && renew_deadline(&mut self.proposal, log_time, log_time)
     }
 }
 

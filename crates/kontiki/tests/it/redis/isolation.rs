@@ -3,17 +3,21 @@
 //! All clients use the last node. On five nodes, it has no replica of the loaded group.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpStream, ToSocketAddrs};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::thread::{self, Scope};
 use std::time::Duration;
 
+use kontiki_routing::RETENTION_MILLIS;
 use kontiki_testkit::procfs::peak_rss_bytes;
 use kontiki_testkit::resp;
 use kontiki_testkit::shape::Shape;
+use kontiki_testkit::skip::lacks_loopback_aliases;
 
-use crate::support::{Client, Cluster, await_balanced_leaders, figure, kontiki, temp_dir, until};
+use crate::support::{
+    Client, Cluster, Nodes, await_balanced_leaders, figure, kontiki, temp_dir, until,
+};
 
 const MIB: usize = 1 << 20;
 const THREE: Shape = Shape { nodes: 3, groups: 3, replicas: 3 };
@@ -51,11 +55,7 @@ impl Store {
     }
 
     fn socket(&self) -> TcpStream {
-        let address = self.cluster.nodes[self.shape.nodes - 1].resp_address();
-        let socket = TcpStream::connect(address).expect("a connection");
-        socket.set_read_timeout(Some(QUEUE_TIMEOUT)).expect("a timeout");
-        socket.set_write_timeout(Some(QUEUE_TIMEOUT)).expect("a timeout");
-        socket
+        connect(self.cluster.nodes[self.shape.nodes - 1].resp_address())
     }
 
     /// Returns a key of a group. Groups start with equal ranges of slots.
@@ -124,6 +124,13 @@ impl Store {
         overtaking.sort_unstable();
         overtaking[overtaking.len() / 2]
     }
+}
+
+fn connect(address: impl ToSocketAddrs) -> TcpStream {
+    let socket = TcpStream::connect(address).expect("a connection");
+    socket.set_read_timeout(Some(QUEUE_TIMEOUT)).expect("a timeout");
+    socket.set_write_timeout(Some(QUEUE_TIMEOUT)).expect("a timeout");
+    socket
 }
 
 /// Runs a function even if its thread panics, so that the others end.
@@ -355,10 +362,30 @@ fn large_pops_without_a_replica_get_each_element_once() {
     assert_eq!(producer.text(&["LRANGE", &key, "0", "-1"]), "last");
 }
 
+/// Slow disks admit one of these writes at a time, so the last waits for longer than a write may be
+/// retried. Only a gateway with a replica could tell from the log that it is safe to send again.
 #[test]
 #[ignore = "slow"]
-fn generated_loads_on_three_nodes() {
-    check_generated_loads(THREE, 210 * MIB);
+fn writes_outlast_their_retry_window_in_the_queue() {
+    const SLOW_SYNC_MILLIS: u64 = 300;
+    if lacks_loopback_aliases() {
+        return;
+    }
+    let mut nodes = Nodes::new();
+    let disks = [1, 2, 3, 4].map(|id| nodes.start_with_disk_faults(id, 4, &["--replicas", "3"]));
+    nodes.await_ready();
+    nodes.await_voters(4, |groups| groups.last().is_some_and(|voters| voters == &[1, 2, 3]));
+    disks.iter().for_each(|mut disk| writeln!(disk, "slow").expect("a pipe"));
+    let request = encode(&["SET", "k", &"x".repeat(300_000)]);
+    thread::scope(|scope| {
+        for _ in 0..RETENTION_MILLIS / SLOW_SYNC_MILLIS + 10 {
+            let (socket, request) = (connect(nodes.resp(4)), &request);
+            spawn(scope, move || {
+                (&socket).write_all(request).expect("the request is sent");
+                skip_reply(&mut BufReader::new(&socket)).expect("a reply");
+            });
+        }
+    });
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! The request path, from the input buffer to the event loop.
 
 use kontiki_resp::RequestParse;
-use kontiki_routing::{Failure, Response};
+use kontiki_routing::{Failure, RETENTION_MILLIS, RequestBody, Response, renew_deadline};
+use kontiki_types::LogTime;
 
 use super::Session;
 use crate::input::{Input, LoopInput};
@@ -64,9 +65,13 @@ impl Session {
         }
         let at = clock::now();
         let routing = || self.node.local.routing_table();
+        let has_waited = self.writes.is_waiting();
         let admitted = self.writes.admit(&self.requests, &self.node.connections.flow, routing, at);
         if admitted == 0 {
             return;
+        }
+        if has_waited {
+            self.renew_deadlines();
         }
         let connection = self.connection.id();
         // The next batch is likely to be as large as this one.
@@ -83,6 +88,19 @@ impl Session {
         });
     }
 
+    /// Gives the writes that have waited for flow control their whole retry window. The queue has no
+    /// time limit, and none of them has left this task.
+    #[cold]
+    fn renew_deadlines(&mut self) {
+        let now = self.node.local.log_time();
+        let due = LogTime(now.0.saturating_add(RETENTION_MILLIS));
+        for request in &mut self.requests {
+            if let RequestBody::Write(write) = &mut request.body {
+                renew_deadline(&mut write.proposal, now, due);
+            }
+        }
+    }
+
     /// Fails the write that waits for flow control, if its group has stayed unavailable.
     #[cold]
     pub(super) fn expire_write(&mut self) {
@@ -90,6 +108,7 @@ impl Session {
         if self.writes.expire(&local.routing_table(), local.settings.request_timeout, clock::now())
         {
             let (ticket, failure) = (self.requests.remove(0).ticket, Failure::Unavailable);
+            self.renew_deadlines();
             self.connection.answer(
                 ticket,
                 Response::Failed(failure),
