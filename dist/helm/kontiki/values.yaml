@@ -87,6 +87,8 @@ safeToStopSeconds: 300
 
 clusterDomain: cluster.local
 serviceAccountName: ""
+# The user and group of all pods, which own the volumes. With "", the platform assigns them.
+runAsUser: 10001
 # These two also apply to the pod of the resize Job.
 priorityClassName: ""
 podLabels: {}

@@ -190,3 +190,18 @@ fn tls_is_enabled_by_the_documented_steps() {
     }
     chart.assert_refused("tls.existingSecret=", "from require to off");
 }
+
+#[test]
+#[ignore = "slow"]
+fn user_is_a_value_or_left_to_the_platform() {
+    let Some(chart) = Chart::new() else { return };
+    let render = |user| chart.render(&format!("auth.existingSecret=db,runAsUser={user}"));
+    for (user, expected) in [("1000650000", "1000650000"), ("null", "10001")] {
+        let manifests = render(user).expect("manifests");
+        for field in ["runAsUser", "runAsGroup", "fsGroup"] {
+            assert!(manifests.contains(&format!("  {field}: {expected}\n")), "{field} of {user}");
+        }
+    }
+    assert!(!render("").expect("manifests").contains("runAsUser"));
+    assert!(render("0").is_err());
+}
