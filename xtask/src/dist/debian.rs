@@ -21,7 +21,7 @@ pub(super) fn package(build: &Build<'_>) -> Result<Option<PathBuf>> {
     // Drop the instructions for installing by hand.
     let unit = unit.split_once("\n\n").map_or(&*unit, |(_, sections)| sections);
     write(
-        &tree.join("lib/systemd/system/kontiki.service"),
+        &tree.join("usr/lib/systemd/system/kontiki.service"),
         &unit.replace("/usr/local/bin", "/usr/bin"),
     )?;
     follow_policy(build, &tree)?;
