@@ -5,6 +5,7 @@ use bytes::Bytes;
 use kontiki_commands::Proposal;
 use kontiki_commands::command::{self, Parsed, parse};
 use kontiki_kv::{Limit, Machine, Verdict};
+use kontiki_testkit::form::is_full;
 use kontiki_types::{ClusterVersion, Index, LogId, LogTime, Slot, Term};
 use kontiki_values::{MemStore, Reply, Row, Store, StoreError, WriteSet};
 
@@ -158,6 +159,10 @@ fn repeated_keys_and_options_are_charged() {
     let before = data(&group);
     for (request, limit) in &cases {
         let reply = match parsed(request) {
+            // Unoptimised code needs many seconds to use up the standard budget.
+            command if !is_full() => {
+                apply(&mut group, &[exec([command])], LoggedBudget::Small).remove(0)
+            }
             Parsed::Read(read) => group.execute_read(&read),
             Parsed::Write(write) => apply(&mut group, &[write], LoggedBudget::Standard).remove(0),
         };

@@ -7,6 +7,7 @@ use kontiki_sim::labs::LABS;
 use kontiki_testkit::program::Program;
 
 use crate::acceptance::{Context, Measurements};
+use crate::support::scaled;
 
 /// The limit for one batch, which only detects a hang.
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -43,7 +44,8 @@ fn generated_scenarios_and_short_labs_pass() {
     const SUITES: [&str; 3] = ["lab-lock-", "lab-diskv-", "lab-shardctrler-"];
     crate::acceptance::check(|context| {
         let labs = LABS.iter().filter(|lab| SUITES.iter().any(|suite| lab.name.starts_with(suite)));
-        for (scenario, seeds) in labs.map(|lab| (lab.name, 1)).chain(GENERATED) {
+        let generated = GENERATED.map(|(scenario, seeds)| (scenario, scaled(seeds, seeds / 4)));
+        for (scenario, seeds) in labs.map(|lab| (lab.name, 1)).chain(generated) {
             run_seeds(context, scenario, 1, seeds)?;
         }
         Ok(Measurements::new())
