@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use kontiki_commands::command::SlotRanges;
-use kontiki_commands::command::{Parsed, Write, scripts};
+use kontiki_commands::command::{Parsed, Read, Write, scripts};
 use kontiki_shard::Configuration;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, CollectBTree, Epoch, GroupId, NodeId, Slot};
@@ -94,14 +94,14 @@ impl Clone for SlotMapCache {
 }
 
 impl RoutingTable {
-    /// Rewrites a command for the store's cluster version. Nodes at version 6 cannot decode a
-    /// script's seed.
+    /// Rewrites a command for the store's cluster version. One that the version lacks becomes an
+    /// error reply.
     #[must_use]
     pub fn adapt_to_cluster_version(&self, command: Parsed) -> Parsed {
         match self.cluster_version() < ClusterVersion::SEVENTH
             && !injected(InjectedBug::LevelIgnored)
         {
-            true => command.without_seed(),
+            true => command.for_version_6().unwrap_or_else(|it| Parsed::Read(Read::Answer(it))),
             false => command,
         }
     }

@@ -137,6 +137,8 @@ rules! {
         unversioned_refresh,
     }
     SEVENTH {
+        /// `ACL SETUSER` knows the commands of version 7.
+        acl_version_7,
         /// A snapshot barrier stops all writes, evictions and deletions of expired keys, and no longer
         /// excludes other barriers.
         barrier_stops_writes,

@@ -84,12 +84,12 @@ mod tests {
 
     #[test]
     fn classifies_the_commands_in_use() {
-        let used = "get set increx JSON.GET object|newer client|list client|capa cluster|meet psync \
+        let used = "get set arset JSON.GET object|newer client|list client|capa cluster|meet psync \
                     replconf sync shutdown memory|stats xinfo|help config";
         let lines = used.split(' ').map(|name| format!("cmdstat_{name}:calls=2,usec=9\r\n"));
         let failed = "cmdstat_xnack:calls=3,usec=9,rejected_calls=1,failed_calls=3\r\n";
         let stats = Info::from(&Reply::Bulk((lines.collect::<String>() + failed).into()));
-        assert_eq!(unsupported(&stats), ["INCREX", "JSON.GET", "OBJECT NEWER"]);
+        assert_eq!(unsupported(&stats), ["ARSET", "JSON.GET", "OBJECT NEWER"]);
         assert_eq!(write_calls(&stats), Some(8));
         assert_eq!(write_calls(&Info::from(&Reply::Null)), None);
     }

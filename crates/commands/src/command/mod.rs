@@ -361,6 +361,7 @@ const TABLES: &[&[&table::Entry]] = &[
     types::strings::COMMANDS,
     types::compare::COMMANDS,
     types::numbers::COMMANDS,
+    types::bounded_increment::COMMANDS,
     types::lcs::COMMANDS,
     types::bits::COMMANDS,
     types::bit_fields::COMMANDS,

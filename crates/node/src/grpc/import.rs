@@ -14,7 +14,7 @@ use kontiki_commands::table;
 use kontiki_net::proto::import_request::Action;
 use kontiki_net::proto::import_response::Verdict;
 use kontiki_net::proto::{self, ImportCommand, ImportRequest, ImportResponse};
-use kontiki_types::{DATABASES, LogTime};
+use kontiki_types::{ClusterVersion, DATABASES, LogTime};
 use kontiki_values::Reply;
 use tonic::Status;
 
@@ -51,8 +51,10 @@ impl KvService {
             self.0.local.audit.record(Actor::Grpc(caller), &[&b"import"[..], name]);
         }
         let mut commands = Vec::with_capacity(request.commands.len() + 1);
+        let is_old = self.0.local.routing_table().cluster_version() < ClusterVersion::SEVENTH;
+        let adapt = |command: Parsed| if is_old { command.for_version_6() } else { Ok(command) };
         for (index, command) in (0..).zip(&request.commands) {
-            match parse_command(command) {
+            match parse_command(command).and_then(adapt) {
                 Ok(command) => commands.push(command),
                 Err(Reply::Error(line)) => return self.respond(ImportOutcome::Failed(index, line)),
                 Err(_) => return Err(unexpected()),

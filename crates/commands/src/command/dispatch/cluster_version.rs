@@ -1,9 +1,12 @@
 //! The commands that a group at cluster version 6 cannot execute, for the rolling upgrade to 7.
 //!
-//! Version 7 adds a few internal writes, hashed locks, and script and function calls that carry a random [`Seed`].
+//! Version 7 adds a few internal writes, hashed locks, script and function calls that carry a random
+//! [`Seed`], `INCREX`, four operations of `BITOP`, and `AGGREGATE COUNT`.
 
 use kontiki_types::ClusterVersion;
+use kontiki_values::Reply;
 
+use crate::command::framework::error;
 use crate::command::keyspace_read::AdvanceTime;
 use crate::command::record::CopyRecord;
 use crate::command::scripting::functions::Fcall;
@@ -12,10 +15,29 @@ use crate::command::scripting::seed::Seed;
 use crate::command::settings::ChangeSettings;
 use crate::command::txn::locks::LockSet;
 use crate::command::txn::protocol::Step;
+use crate::command::types::bits::BitOp;
+use crate::command::types::bounded_increment::IncrEx;
+use crate::command::types::sorted_sets::combine::{Aggregate, ZCombine, ZCombineStore};
 use crate::command::write_round::WriteRound;
 use crate::command::{Parsed, Write};
 
 impl Parsed {
+    /// Returns a client's command as a group at cluster version 6 can decode it.
+    ///
+    /// # Errors
+    /// The reply to a command that version 6 lacks.
+    pub fn for_version_6(self) -> Result<Self, Reply> {
+        let merge = self.data().map(|it: &ZCombine| &it.merge);
+        let merge = merge.or_else(|| self.data().map(|it: &ZCombineStore| &it.merge));
+        if self.data::<IncrEx>().is_some()
+            || self.data().is_some_and(|it: &BitOp| it.operation.needs_version_7())
+            || merge.is_some_and(|merge| merge.aggregate == Aggregate::Count)
+        {
+            return Err(error::cluster_version(ClusterVersion::SEVENTH, ClusterVersion::SIXTH));
+        }
+        Ok(self.without_seed())
+    }
+
     /// Removes the [`Seed`] of a script or function call, which gives the encoding of version 6.
     #[must_use]
     pub fn without_seed(self) -> Self {
@@ -75,6 +97,22 @@ mod tests {
 
     use super::*;
     use crate::command::{parse, scripts};
+
+    #[test]
+    fn version_6_refuses_only_the_commands_that_it_lacks() {
+        for (line, is_new) in [
+            ("INCREX k", true),
+            ("BITOP ONE k k", true),
+            ("BITOP ANDOR k k k", true),
+            ("BITOP XOR k k k", false),
+            ("ZUNION 1 k AGGREGATE COUNT", true),
+            ("ZINTERSTORE k 1 k AGGREGATE COUNT", true),
+            ("ZINTERSTORE k 1 k AGGREGATE MAX", false),
+        ] {
+            let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
+            assert_eq!(parse(&words, 3).unwrap().for_version_6().is_err(), is_new, "{line}");
+        }
+    }
 
     #[test]
     fn only_version_7_has_seeds() {

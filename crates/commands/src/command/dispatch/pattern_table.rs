@@ -47,6 +47,7 @@ use crate::command::txn::watch::WatchAbsent;
 use crate::command::txn::writes::{Assign, AssignVersion};
 use crate::command::types::bit_fields::{BitField, BitFieldRo};
 use crate::command::types::bits::{BitCount, BitPos, GetBit, SetBit};
+use crate::command::types::bounded_increment::IncrEx;
 use crate::command::types::compare::{DelEx, DelIfEq, Digest};
 use crate::command::types::field_expiry::get_set::{HGetDel, HGetEx, HSetEx};
 use crate::command::types::field_expiry::ttl::{HExpire, HPersist, HTtl};
@@ -123,7 +124,7 @@ macro_rules! classes {
 static CLASSES: [[Class; 256]; 2] = classes! {
     constant:
         Append CompareAndSet DelEx DelIfEq Digest Get GetDel GetEx GetRange IncrBy IncrByFloat MGet
-        MSet MSetEx MSetNx Set SetNx SetRange StrLen RefusedLcs
+        IncrEx MSet MSetEx MSetNx Set SetNx SetRange StrLen RefusedLcs
         BitCount BitField BitFieldRo BitPos GetBit SetBit PfAdd PfCount PfDebug PfToDense
         DbSize Del EncodingBy Exists Expire MemoryUsage ObjectEncoding ObjectUse Persist Restore
         LargeRestore Touch Ttl Type

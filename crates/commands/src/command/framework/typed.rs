@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{ClusterVersion, LogTime};
 use kontiki_values::collection::blob::Blob;
 use kontiki_values::collection::{BYTES_MAX, STORED_BYTES_MAX, Typed};
 use kontiki_values::{Kind, PatchedString, Reply, Value};
@@ -276,4 +276,13 @@ pub(crate) fn check_size<C: Typed>(value: &C) -> Result<(), Reply> {
         return Err(error::fixed(error::COLLECTION_TOO_LARGE));
     }
     Ok(())
+}
+
+/// Fails in a group whose replicas may be unable to decode the command. A gateway refuses such a
+/// request, but cannot see the commands of a script.
+pub(crate) fn require_version_7(state: &dyn Access) -> Result<(), Reply> {
+    match state.rules().version() {
+        version if version >= ClusterVersion::SEVENTH => Ok(()),
+        version => Err(error::cluster_version(ClusterVersion::SEVENTH, version)),
+    }
 }

@@ -38,6 +38,10 @@ impl Extended {
     /// Zero.
     pub const ZERO: Self = Self { negative: false, exponent: EXPONENT_MIN as i16, mantissa: 0 };
 
+    /// The largest finite number.
+    pub(crate) const MAX: Self =
+        Self { negative: false, exponent: EXPONENT_MAX as i16, mantissa: u64::MAX };
+
     /// Size of [`Extended::to_bytes`].
     pub const BYTES: usize = 11;
 
@@ -101,6 +105,19 @@ impl Extended {
     /// Returns whether the number is finite.
     pub fn is_finite(self) -> bool {
         self.exponent != INFINITE
+    }
+
+    pub(crate) fn negated(self) -> Self {
+        Self { negative: !self.negative, ..self }
+    }
+
+    /// Returns whether the number is less than `other`. The two zeroes are equal.
+    pub(crate) fn is_below(self, other: Self) -> bool {
+        let rank = |Self { negative, exponent, mantissa }| {
+            let size = i128::from(i32::from(exponent) - EXPONENT_MIN) << 64 | i128::from(mantissa);
+            if negative { -size } else { size }
+        };
+        rank(self) < rank(other)
     }
 
     /// Returns the sum, or `None` if it is not finite.

@@ -10,7 +10,7 @@ use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, comman
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{look_up_string, partial_string};
+use crate::command::framework::typed::{look_up_string, partial_string, require_version_7};
 use crate::command::numeric::text;
 use crate::command::{GROWN_BYTES_MAX, Parsed};
 use crate::{Access, AccessMut, EventClass, Lookup};
@@ -308,11 +308,11 @@ const BITOP: Entry = Entry::new("bitop", -4, Group::Bitmap, "2.6.0")
     .flags(&[Flag::Write, Flag::Denyoom])
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("OW update", 2, 0, 1), KeySpec::new("RO access", 3, -1, 1)])
-    .syntax("operation destkey key...")
+    .syntax("(operation:AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE) destkey key...")
     .parses_to::<BitOp>(parse_bitop)
     .doc(
         "O(N) in the length of the longest value",
-        "Stores the bitwise AND, OR, XOR or NOT of strings.",
+        "Stores the result of a bitwise operation on strings.",
     );
 
 command! {
@@ -338,13 +338,38 @@ pub enum BitOperation {
     Xor,
     /// Bitwise NOT of a single operand.
     Not,
+    /// The bits of the first operand that are in no other.
+    Diff,
+    /// The bits of the other operands that are not in the first.
+    Diff1,
+    /// The bits of the first operand that are in another.
+    AndOr,
+    /// The bits that are in exactly one operand.
+    One,
 }
 
-tagged!(BitOperation, "bit operation", { 0 => And {} 1 => Or {} 2 => Xor {} 3 => Not {} });
+tagged!(BitOperation, "bit operation", {
+    0 => And {} 1 => Or {} 2 => Xor {} 3 => Not {} 4 => Diff {} 5 => Diff1 {} 6 => AndOr {}
+    7 => One {}
+});
+
+impl BitOperation {
+    pub(crate) fn needs_version_7(self) -> bool {
+        self.singles_out_first() || self == Self::One
+    }
+
+    /// Returns whether the first operand is combined with the union of the others.
+    fn singles_out_first(self) -> bool {
+        matches!(self, Self::Diff | Self::Diff1 | Self::AndOr)
+    }
+}
 
 impl WriteCommand for BitOp {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let Self { operation, to, from } = self;
+        if operation.needs_version_7() {
+            require_version_7(state)?;
+        }
         // Charge everything first, so that an oversized request fails fast and only one operand is
         // held at a time.
         let mut longest = 0;
@@ -357,13 +382,7 @@ impl WriteCommand for BitOp {
             state.delete(to);
             return Ok(Reply::Integer(0));
         }
-        let mut result = padded(&value_and_expiry(state, &from[0])?.0, longest);
-        if *operation == BitOperation::Not {
-            result.iter_mut().for_each(|byte| *byte = !*byte);
-        }
-        for key in &from[1..] {
-            combine(*operation, &mut result, &value_and_expiry(state, key)?.0);
-        }
+        let result = self.result(state, longest)?;
         state.put(to, result.into(), None);
         state.notify(EventClass::String, "set", to);
         Ok(length(longest))
@@ -374,16 +393,59 @@ impl WriteCommand for BitOp {
     }
 }
 
+impl BitOp {
+    fn result(&self, state: &mut dyn AccessMut, bytes: usize) -> Result<Vec<u8>, Reply> {
+        let Self { operation, from, .. } = self;
+        let Some((first, others)) = from.split_first() else { return Ok(Vec::new()) };
+        let operand = |key: &Bytes| value_and_expiry(state, key).map(|(value, _)| value);
+        if operation.singles_out_first() {
+            let mut result = vec![0; bytes];
+            for key in others {
+                combine(BitOperation::Or, &mut result, &operand(key)?);
+            }
+            combine(*operation, &mut result, &operand(first)?);
+            return Ok(result);
+        }
+        let mut result = padded(&operand(first)?, bytes);
+        match operation {
+            BitOperation::Not => result.iter_mut().for_each(|byte| *byte = !*byte),
+            BitOperation::One => {
+                let mut repeated = vec![0; bytes];
+                for key in others {
+                    let pairs = result.iter_mut().zip(&mut repeated);
+                    for ((seen, repeated), byte) in pairs.zip(operand(key)?.iter()) {
+                        *repeated |= *seen & byte;
+                        *seen |= byte;
+                    }
+                }
+                combine(BitOperation::Xor, &mut result, &repeated);
+            }
+            _ => {
+                for key in others {
+                    combine(*operation, &mut result, &operand(key)?);
+                }
+            }
+        }
+        Ok(result)
+    }
+}
+
+/// Combines `result` with `operand`, which is the first one for an operation that singles it out.
 fn combine(operation: BitOperation, result: &mut [u8], operand: &[u8]) {
     let (overlap, tail) = result.split_at_mut(operand.len());
     match operation {
-        BitOperation::And => {
+        BitOperation::And | BitOperation::AndOr => {
             combine_words(overlap, operand, |a, b| a & b);
             tail.fill(0);
         }
+        BitOperation::Diff => {
+            combine_words(overlap, operand, |a, b| !a & b);
+            tail.fill(0);
+        }
+        BitOperation::Diff1 => combine_words(overlap, operand, |a, b| a & !b),
         BitOperation::Or => combine_words(overlap, operand, |a, b| a | b),
         BitOperation::Xor => combine_words(overlap, operand, |a, b| a ^ b),
-        BitOperation::Not => {}
+        BitOperation::Not | BitOperation::One => {}
     }
 }
 
@@ -399,17 +461,25 @@ fn combine_words(result: &mut [u8], operand: &[u8], operation: impl Fn(u128, u12
 }
 
 fn parse_bitop(args: &Args<'_>) -> Result<Parsed, Reply> {
-    const OPERATIONS: [(&str, BitOperation); 4] = [
+    const OPERATIONS: [(&str, BitOperation); 8] = [
         ("AND", BitOperation::And),
         ("OR", BitOperation::Or),
         ("XOR", BitOperation::Xor),
         ("NOT", BitOperation::Not),
+        ("DIFF", BitOperation::Diff),
+        ("DIFF1", BitOperation::Diff1),
+        ("ANDOR", BitOperation::AndOr),
+        ("ONE", BitOperation::One),
     ];
-    let Some(&(_, operation)) = OPERATIONS.iter().find(|(name, _)| is(&args[1], name)) else {
+    let Some(&(name, operation)) = OPERATIONS.iter().find(|(name, _)| is(&args[1], name)) else {
         return fail(error::SYNTAX);
     };
     if operation == BitOperation::Not && args.len() != 4 {
         return fail(error::BITOP_NOT);
+    }
+    if operation.singles_out_first() && args.len() < 5 {
+        let line = format!("ERR BITOP {name} must be called with at least two source keys.");
+        return Err(Reply::Error(line.into()));
     }
     Ok(BitOp { operation, to: args.at(2), from: args.from(3) }.into())
 }

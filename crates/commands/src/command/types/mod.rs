@@ -2,6 +2,7 @@
 
 pub mod bit_fields;
 pub mod bits;
+pub(crate) mod bounded_increment;
 pub(crate) mod compare;
 pub(crate) mod element_scan;
 pub(crate) mod field_expiry;

@@ -271,6 +271,8 @@ impl Users {
             RuleOrigin::Version3
         } else if !state.rules().acl_version_5() {
             RuleOrigin::Version4
+        } else if !state.rules().acl_version_7() {
+            RuleOrigin::Version6
         } else {
             RuleOrigin::Client
         };

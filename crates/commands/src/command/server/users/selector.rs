@@ -45,13 +45,23 @@ pub(super) enum RuleOrigin {
     Version3,
     /// The same at cluster version 4.
     Version4,
+    /// The same at cluster versions 5 and 6.
+    Version6,
     /// The output of [`Selector::rules`]. Rules are loaded verbatim, in linear time.
     Stored,
 }
 
 impl RuleOrigin {
+    /// Returns whether the rules and categories are those of Redis 7.4.
     fn is_current(self) -> bool {
-        matches!(self, Self::Client | Self::Stored)
+        matches!(self, Self::Version6 | Self::Client | Self::Stored)
+    }
+
+    /// Returns whether the name is that of a command which came with cluster version 7, and this
+    /// origin predates it.
+    fn predates(self, name: &[u8]) -> bool {
+        !matches!(self, Self::Client | Self::Stored)
+            && name.split(|byte| *byte == b'|').next() == Some(b"increx")
     }
 
     /// Returns a command as the replicas of this version categorize it.
@@ -193,12 +203,12 @@ impl Selector {
     ) -> Result<(), &'static str> {
         let is_before_version_4 = matches!(origin, RuleOrigin::Version2 | RuleOrigin::Version3);
         let is_too_new = |name: &[u8]| is_before_version_4 && is_since_version_4(name);
-        if is_too_new(name) {
+        if is_too_new(name) || origin.predates(name) && !origin.is_current() {
             return Err(UNKNOWN);
         }
         let target = match name.strip_prefix(b"@") {
             _ if origin.is_current()
-                && table::lookup_full(name).is_none()
+                && (table::lookup_full(name).is_none() || origin.predates(name))
                 && is_unsupported(name) =>
             {
                 RuleTarget::Unsupported(Bytes::copy_from_slice(name))
@@ -224,6 +234,7 @@ impl Selector {
                 && target.covers(entry, &[])
                 && self.allows(entry, &[]) != allows
                 && !is_too_new(entry.name.as_bytes())
+                && !origin.predates(entry.name.as_bytes())
         };
         // `-@connection` also revokes an earlier `+select|0`, although SELECT as a whole was not
         // allowed.
@@ -401,6 +412,8 @@ impl RuleTarget {
             (Self::Command(name) | Self::FirstArgument(name, _), Self::Command(other)) => {
                 name == other || name.split_once('|').is_some_and(|(command, _)| command == *other)
             }
+            // A stored rule has since become effective, and an old entry replaces it.
+            (Self::Command(name), Self::Unsupported(other)) => name.as_bytes() == other,
             _ => false,
         }
     }

@@ -228,3 +228,17 @@ fn later_commands_do_not_affect_earlier_cluster_versions() {
         assert!(rules_text(&user(rules)).ends_with("+@hash"));
     }
 }
+
+#[test]
+fn increx_is_an_unsupported_command_until_cluster_version_7() {
+    let apply = |user: User, rules, origin| user.with_rules(&words(rules), origin);
+    let ann = || User::new(&"ann".into());
+    assert!(apply(ann(), "+increx", RuleOrigin::Version4).is_err());
+    // Such a rule is stored even if it changes nothing, and replaces its predecessor.
+    let stored = apply(ann(), "+@all +increx", RuleOrigin::Version6).expect("rules");
+    assert!(rules_text(&stored).ends_with("+@all +increx"));
+    let loaded = ann().with_rules(&stored.words(), RuleOrigin::Stored).expect("rules");
+    let denied = apply(loaded, "-increx +@string", RuleOrigin::Version6).expect("rules");
+    assert!(rules_text(&denied).ends_with("+@all -increx"));
+    assert!(rules_text(&user("+@all -increx +@string")).ends_with("+@all -increx +@string"));
+}

@@ -2,7 +2,8 @@
 //!
 //! ACL rules may name them, so that users carry over. Such a rule is stored, and will apply if the
 //! command is ever added. Any other unknown name stays an error, since it is probably a typo. The
-//! list decides the result of log entries, so it can grow only with the cluster version.
+//! list decides the result of log entries, so it can grow only with the cluster version, and keeps
+//! the commands that have been added since.
 
 const NAMES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk \
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget \

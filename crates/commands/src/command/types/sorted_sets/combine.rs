@@ -16,7 +16,7 @@ use crate::command::framework::declare::{Cost, FEW, LARGE, ReadCommand, WriteCom
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::reply::length;
-use crate::command::framework::typed::{downcast, store as store_result};
+use crate::command::framework::typed::{downcast, require_version_7, store as store_result};
 use crate::command::numeric::text;
 use crate::command::types::sets::combine::{
     Combination, Operand, is_short_intersection, parse_limit,
@@ -36,11 +36,17 @@ const NUMKEYS: KeySpec = KeySpec {
 /// The source keys of a STORE variant, whose `numkeys` follows the destination.
 const NUMKEYS_SOURCES: KeySpec = KeySpec { begin: Begin::Index(2), ..NUMKEYS };
 
+const COMBINE_SYNTAX: &str =
+    "numkeys# key... [WEIGHTS weight#...] [AGGREGATE (aggregate:SUM|MIN|MAX|COUNT)] [WITHSCORES]";
+
+const STORE_SYNTAX: &str =
+    "destination numkeys# key... [WEIGHTS weight#...] [AGGREGATE (aggregate:SUM|MIN|MAX|COUNT)]";
+
 const ZUNION: Entry = Entry::new("zunion", -3, Group::SortedSet, "6.2.0")
     .flags(&[Flag::Readonly, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
     .keys(&[NUMKEYS])
-    .syntax("numkeys# key... [WEIGHTS weight#...] [AGGREGATE (aggregate:SUM|MIN|MAX)] [WITHSCORES]")
+    .syntax(COMBINE_SYNTAX)
     .parses_to::<ZCombine>(|args| parse_combine(args, Combination::Union, "zunion"))
     .also::<ZRefused>()
     .doc("O(N*log(N)) in the number of all members", "Returns the union of sorted sets.");
@@ -49,7 +55,7 @@ const ZINTER: Entry = Entry::new("zinter", -3, Group::SortedSet, "6.2.0")
     .flags(&[Flag::Readonly, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
     .keys(&[NUMKEYS])
-    .syntax("numkeys# key... [WEIGHTS weight#...] [AGGREGATE (aggregate:SUM|MIN|MAX)] [WITHSCORES]")
+    .syntax(COMBINE_SYNTAX)
     .parses_to::<ZCombine>(|args| parse_combine(args, Combination::Intersection, "zinter"))
     .doc(
         "O(N*M) for M sets, the smallest with N members",
@@ -79,11 +85,7 @@ command! {
 
 impl ReadCommand for ZCombine {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let members = sort_members(self.merge.members(load_sources_metered(
-            state,
-            &self.keys,
-            self.merge.by,
-        )?));
+        let members = sort_members(self.merge.members(state, &self.keys)?);
         members_reply(state.meter(), members.iter(), self.with_scores)
     }
 
@@ -152,7 +154,7 @@ const ZUNIONSTORE: Entry = Entry::new("zunionstore", -4, Group::SortedSet, "2.0.
     .flags(&[Flag::Write, Flag::Denyoom, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("OW update", 1, 0, 1), NUMKEYS_SOURCES])
-    .syntax("destination numkeys# key... [WEIGHTS weight#...] [AGGREGATE (aggregate:SUM|MIN|MAX)]")
+    .syntax(STORE_SYNTAX)
     .parses_to::<ZCombineStore>(|args| parse_store(args, Combination::Union, "zunionstore"))
     .doc("O(N*log(N)) in the number of all members", "Stores the result of ZUNION in a key.");
 
@@ -160,7 +162,7 @@ const ZINTERSTORE: Entry = Entry::new("zinterstore", -4, Group::SortedSet, "2.0.
     .flags(&[Flag::Write, Flag::Denyoom, Flag::MovableKeys])
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("OW update", 1, 0, 1), NUMKEYS_SOURCES])
-    .syntax("destination numkeys# key... [WEIGHTS weight#...] [AGGREGATE (aggregate:SUM|MIN|MAX)]")
+    .syntax(STORE_SYNTAX)
     .parses_to::<ZCombineStore>(|args| parse_store(args, Combination::Intersection, "zinterstore"))
     .doc("O(N*M) for M sets, the smallest with N members", "Stores the result of ZINTER in a key.");
 
@@ -179,11 +181,7 @@ command! {
 
 impl WriteCommand for ZCombineStore {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let set = SortedSet::from_members(self.merge.members(load_sources_metered(
-            state,
-            &self.keys,
-            self.merge.by,
-        )?));
+        let set = SortedSet::from_members(self.merge.members(state, &self.keys)?);
         let event = match self.merge.by {
             Combination::Union => "zunionstore",
             Combination::Intersection => "zinterstore",
@@ -269,9 +267,11 @@ pub enum Aggregate {
     Min,
     /// The maximum.
     Max,
+    /// The sum, with every score taken as 1.
+    Count,
 }
 
-tagged!(Aggregate, "aggregate", { 0 => Sum {} 1 => Min {} 2 => Max {} });
+tagged!(Aggregate, "aggregate", { 0 => Sum {} 1 => Min {} 2 => Max {} 3 => Count {} });
 
 impl Merge {
     /// Parses the options of a command with `keys` inputs. Also returns whether WITHSCORES was
@@ -304,6 +304,7 @@ impl Merge {
                     word if is(word, "SUM") => Aggregate::Sum,
                     word if is(word, "MIN") => Aggregate::Min,
                     word if is(word, "MAX") => Aggregate::Max,
+                    word if is(word, "COUNT") => Aggregate::Count,
                     _ => return Err(error::fixed(error::SYNTAX)),
                 };
                 rest = tail;
@@ -317,15 +318,20 @@ impl Merge {
     }
 
     /// Returns the distinct members of the result, unsorted.
-    fn members(&self, mut sources: Vec<WeightedSet>) -> Vec<Scored> {
+    fn members(&self, state: &dyn Access, keys: &[Bytes]) -> Result<Vec<Scored>, Reply> {
+        let mut sources = load_sources_metered(state, keys, self.by)?;
+        if self.aggregate == Aggregate::Count {
+            require_version_7(state)?;
+            sources.iter_mut().for_each(|source| source.ignores_scores = true);
+        }
         for (source, weight) in sources.iter_mut().zip(&self.weights) {
             source.weight = *weight;
         }
-        match self.by {
+        Ok(match self.by {
             Combination::Union => self.union(sort_by_size(sources)),
             Combination::Intersection => self.intersection(&sort_by_size(sources)),
             Combination::Difference => {
-                let Some((first, others)) = sources.split_first() else { return Vec::new() };
+                let Some((first, others)) = sources.split_first() else { return Ok(Vec::new()) };
                 // Scanning a smaller set once is cheaper than probing it for each member of the
                 // first.
                 let is_smaller = |set: &&WeightedSet| set.operand().len < first.operand().len;
@@ -340,7 +346,7 @@ impl Merge {
                 };
                 first.members().into_iter().filter(is_exclusive).collect()
             }
-        }
+        })
     }
 
     fn union(&self, sources: Vec<WeightedSet>) -> Vec<Scored> {
@@ -391,7 +397,7 @@ impl Merge {
 impl Aggregate {
     fn apply(self, left: f64, right: f64) -> f64 {
         match self {
-            Self::Sum => number_or_zero(left + right),
+            Self::Sum | Self::Count => number_or_zero(left + right),
             Self::Min if right < left => right,
             Self::Max if right > left => right,
             Self::Min | Self::Max => left,
@@ -408,6 +414,7 @@ fn number_or_zero(score: f64) -> f64 {
 struct WeightedSet {
     set: SourceSet,
     weight: f64,
+    ignores_scores: bool,
 }
 
 enum SourceSet {
@@ -424,7 +431,7 @@ fn load_sources(state: &dyn Access, keys: &[Bytes]) -> Result<Vec<WeightedSet>, 
             Some(record) => SourceSet::Sorted(downcast(state, &record.value)?),
             None => SourceSet::Plain(Set::default()),
         };
-        let source = WeightedSet { set, weight: 1.0 };
+        let source = WeightedSet { set, weight: 1.0, ignores_scores: false };
         source.operand().hold(state.meter())?;
         Ok(source)
     };
@@ -484,11 +491,15 @@ impl WeightedSet {
             SourceSet::Sorted(set) => set.score(name)?,
             SourceSet::Plain(set) => set.contains(name).then_some(1.0)?,
         };
-        Some(score * self.weight)
+        Some(self.weighted(score))
+    }
+
+    fn weighted(&self, score: f64) -> f64 {
+        if self.ignores_scores { self.weight } else { score * self.weight }
     }
 
     fn members(&self) -> Vec<Scored> {
-        let weighted = |score| number_or_zero(score * self.weight);
+        let weighted = |score| number_or_zero(self.weighted(score));
         match &self.set {
             SourceSet::Sorted(set) => {
                 let members = set.cloned(0..set.len());

@@ -11,12 +11,12 @@ use crate::support::{WireClient, await_probe, run, until};
 #[ignore = "slow"]
 fn commands_in_use_that_kontiki_lacks_refuse_the_cutover() {
     let Some(mut migration) = Migration::small(Reference::Redis8) else { return };
-    // `INCREX` is replicated as `SET`, and a read not at all.
-    migration.write("INCREX rate BYINT 1; MEMORY STATS; HOTKEYS GET; REPLICAOF NO ONE");
+    // Reads are not replicated, so only the statistics show them.
+    migration.write("SET rate 1; ARCOUNT nothing; MEMORY STATS; HOTKEYS GET; REPLICAOF NO ONE");
     let mut importer = migration.follow();
-    assert!(importer.stderr().contains("Kontiki lacks: INCREX\n"), "{}", importer.stderr());
+    assert!(importer.stderr().contains("Kontiki lacks: ARCOUNT\n"), "{}", importer.stderr());
     migration.write("ARLEN nothing");
-    migration.fails("--cutover URL --pause 120", "Kontiki lacks: ARLEN, INCREX\n");
+    migration.fails("--cutover URL --pause 120", "Kontiki lacks: ARCOUNT, ARLEN\n");
     migration.write("INCR rate");
     assert_read_only(&mut migration.store());
     migration.succeeds("--cutover URL --pause 120 --allow-partial", "cut over");

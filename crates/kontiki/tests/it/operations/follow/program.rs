@@ -25,6 +25,7 @@ const TEMPLATES: &str = "
     MSET|MSETNX @string %m @string %m; MSETEX 2 @string %m @string %m |NX|XX |KEEPTTL|PX,%ms|EX,%s;
     SETRANGE @string %n %m; INCR|DECR @counter; INCRBY|DECRBY @counter %n; INCRBYFLOAT @float %x;
     SETBIT @bits %n 0|1; BITOP AND|OR|XOR @bits @bits @bits; BITOP NOT @bits @bits;
+    BITOP DIFF|DIFF1|ANDOR|ONE @bits @bits @bits; INCREX @counter BYINT %n |UBOUND,%n |PX,%ms;
     BITFIELD @bits INCRBY u5 %n %n OVERFLOW SAT SET i7 %n %n;
     PFADD @sketch %m %x; PFMERGE @sketch @sketch; PFCOUNT @sketch;
     DEL|UNLINK @any; PERSIST @any; PEXPIRE @any %ms |NX|XX|GT|LT; EXPIRE @any %s; EXPIREAT @any %at;
@@ -47,7 +48,7 @@ const TEMPLATES: &str = "
     ZADD @zset |NX|XX|GT|LT %x %m %x %m; ZADD @zset %n %m %x %m %x %m; ZINCRBY @zset %x %m; ZREM @zset %m;
     ZPOPMIN|ZPOPMAX @zset |2; BZPOPMIN|BZPOPMAX @zset 0.002; ZMPOP|BZMPOP,0.002 2 @zset @zset MIN|MAX;
     ZREMRANGEBYRANK|ZREMRANGEBYSCORE @zset %n %n; ZADD @lex 0 %m 0 %m; ZREMRANGEBYLEX @lex [m2 (m4;
-    ZUNIONSTORE|ZINTERSTORE @zset 2 @zset @zset|@set |WEIGHTS,%x,1|AGGREGATE,MAX;
+    ZUNIONSTORE|ZINTERSTORE @zset 2 @zset @zset|@set |WEIGHTS,%x,1|AGGREGATE,MAX|AGGREGATE,COUNT;
     ZDIFFSTORE @zset 2 @zset @zset; ZRANGESTORE @zset @zset 0 %n;
     GEOADD @geo %x %x %m; GEOSEARCHSTORE @geo @geo FROMLONLAT 3 3 BYRADIUS 500 km;
     GEORADIUS @geo 3 3 500 km STORE @geo; GEORADIUSBYMEMBER @geo %m 500 km STORE @geo;

@@ -8,6 +8,8 @@ use super::Family;
 pub const LATER_FAMILIES: &[(Reference, Family)] = &[
     (Reference::Redis8, super::hashes::FIELD_EXPIRY),
     (Reference::Redis8, CONDITIONS),
+    (Reference::Redis8, INCREMENTS),
+    (Reference::Redis8, BIT_OPERATIONS),
     (Reference::Redis8, OPTIONS),
     (Reference::Redis8, STREAMS),
     (Reference::Valkey, VALKEY),
@@ -34,12 +36,51 @@ const CONDITIONS: Family = Family {
     random: &[],
 };
 
+const INCREMENTS: Family = Family {
+    name: "string",
+    templates: &[
+        "SET k ?1/-7/2.50/inf/1e4932/9223372036854775807/-9223372036854775808 ?EX_s",
+        "INCREX k ?BYINT_n ?LBOUND_n ?UBOUND_n ?SATURATE ?EX_s/PXAT_1/PERSIST ?ENX",
+        "INCREX k ?SATURATE ?LBOUND_-2/LBOUND_5 ?UBOUND_3/UBOUND_-5 ?BYINT_-4/BYINT_9",
+        "INCREX k BYFLOAT c ?LBOUND_c/LBOUND_-inf ?UBOUND_c/UBOUND_inf ?SATURATE ?EX_s ?ENX",
+        "INCREX k ?BYFLOAT_1e4932/BYFLOAT_-1e4932 ?LBOUND_-inf ?UBOUND_inf/UBOUND_5 ?SATURATE",
+        "INCREX k ?ENX/SATURATE/BYINT_v/LBOUND_v ?PERSIST/KEEPTTL/EX_s ?EX_s/SATURATE/UBOUND/ENX",
+        "RPUSH k v",
+        "DEL k",
+        "GET k",
+        "TTL k",
+    ],
+    unordered: &[],
+    random: &[],
+};
+
+const BIT_OPERATIONS: Family = Family {
+    name: "string",
+    templates: &[
+        "SET k v",
+        "APPEND k v",
+        "BITOP DIFF k k +k",
+        "BITOP diff1 k k +k",
+        "BITOP ANDOR k k +k",
+        "BITOP ONE k k +k",
+        "RPUSH k v",
+        "DEL k",
+        "GET k",
+    ],
+    unordered: &[],
+    random: &[],
+};
+
 const OPTIONS: Family = Family {
     name: "zset",
     templates: &[
         "ZADD k 1.5 f 2 f -inf f",
         "ZRANK k f ?WITHSCORE/FOO",
         "ZREVRANK k f WITHSCORE",
+        "ZUNION 3 k k k ?WEIGHTS_c_c_c AGGREGATE COUNT WITHSCORES",
+        "ZINTER 2 k k AGGREGATE count ?WEIGHTS_c_c WITHSCORES",
+        "ZUNIONSTORE k 2 k k AGGREGATE COUNT",
+        "ZINTERSTORE k 2 k k ?WEIGHTS_c_c AGGREGATE COUNT",
         "HSET k f1 v",
         "HSCAN k 0 ?NOVALUES ?MATCH_f*/MATCH_NOVALUES/COUNT_x NOVALUES",
         "ZSCAN k 0 NOVALUES",
