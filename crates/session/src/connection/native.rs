@@ -5,7 +5,7 @@ use kontiki_commands::command::scripts::ExecScripts;
 use kontiki_commands::command::table::{self, Group};
 use kontiki_commands::command::{Parsed, Read, Write};
 use kontiki_routing::{Request, Response};
-use kontiki_types::ClientId;
+use kontiki_types::{ClientId, ClusterVersion};
 use kontiki_values::Reply;
 
 use super::args::{has_key_patterns, is_whole_keyspace, parse_with_seed};
@@ -41,7 +41,10 @@ pub fn native_command(seed: u64, args: &[Bytes], host: &dyn Host) -> Result<Nati
             "ERR only Redis clients can use this command; native clients are limited to commands on keys",
         ));
     }
-    let command = parse_with_seed(seed, 0, args, host)?;
+    let mut command = parse_with_seed(seed, 0, args, host)?;
+    if host.routing_table().cluster_version() < ClusterVersion::SEVENTH {
+        command = command.for_version_6()?;
+    }
     let may_span = host.cross_slot() == CrossSlot::Allow;
     let may_use_any_group = is_whole_keyspace(&command) || may_span && has_key_patterns(&command);
     match command {

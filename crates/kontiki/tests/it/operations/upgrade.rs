@@ -17,6 +17,7 @@ use std::sync::{Arc, RwLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use kontiki_client::blocking;
 use kontiki_testkit::cluster::Node;
 use kontiki_testkit::process::{Process, send_signal};
 use kontiki_testkit::procfs::{self, Launch};
@@ -255,6 +256,37 @@ fn check_field_expiry(cluster: &Cluster) {
     }
 }
 
+/// Sends an upgraded node the commands that 0.6.0 lacks, on every path to the log. An entry with one
+/// would stop the old nodes.
+fn check_newer_commands_are_refused(cluster: &Cluster) {
+    let native = blocking::Client::connect([cluster.nodes[0].grpc.clone()], Default::default());
+    let (native, mut client) = (native.expect("a session"), cluster.client(0));
+    client.text(&["SET", "{new}bits", "x"]);
+    client.text(&["ZADD", "{new}set", "1", "member"]);
+    for line in [
+        "INCREX {new}result",
+        "BITOP ONE {new}result {new}bits",
+        "BITOP DIFF {new}result {new}bits a",
+        "ZUNIONSTORE {new}result 1 {new}set AGGREGATE COUNT",
+    ] {
+        let args: Vec<_> = line.split(' ').collect();
+        let pipeline = format!("{line}\r\nSET {{new}}bits x\r\n{line}\r\n");
+        let replies = client.try_pipeline(pipeline.as_bytes(), 3).expect("replies");
+        let alone = client.run(&args);
+        for reply in [&alone, &replies[0], &replies[2]] {
+            assert!(format!("{reply:?}").contains("needs cluster version 7"), "{line}: {reply:?}");
+        }
+        client.text(&["MULTI"]);
+        client.text(&args);
+        client.run(&["EXEC"]).ok();
+        // The error of a script depends on the leader's release, and that of a call on its node's.
+        let script = [&["EVAL", "return redis.call(unpack(ARGV))", "0"], &args[..]].concat();
+        assert!(client.run(&script).is_err(), "{line}");
+        assert!(native.command(&args).is_err(), "{line}");
+        assert_eq!(client.text(&["EXISTS", "{new}result"]), "0", "{line}");
+    }
+}
+
 /// Takes a backup with `program` through a node, and checks that it restores to whole transactions.
 fn check_backup(cluster: &Cluster, program: &Path, node: usize, rounds: usize) {
     let (_root, dir) = temp_dir();
@@ -328,7 +360,7 @@ fn check_rolling_upgrade(groups: u32) {
         (1, new, None),
         (0, new, None),
     ];
-    let mut rounds = 1;
+    let (mut rounds, last_step) = (1, restarts.len() - 1);
     for (step, (at, binary, version_max)) in restarts.into_iter().enumerate() {
         let writer = &writers[at];
         writers.iter().for_each(|writer| writer.await_writes(writes));
@@ -349,6 +381,9 @@ fn check_rolling_upgrade(groups: u32) {
         rounds += 1;
         check_rounds(&cluster, rounds);
         check_field_expiry(&cluster);
+        if step < last_step {
+            check_newer_commands_are_refused(&cluster);
+        }
         if step == 0 && groups > 1 {
             // Only node 0 is upgraded.
             for (binary, node) in [(new, 0), (new, 1), (old, 0)] {

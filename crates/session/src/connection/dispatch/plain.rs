@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use kontiki_commands::command::Parsed;
 use kontiki_commands::table::{self, Entry};
+use kontiki_types::ClusterVersion;
 
 use crate::connection::Connection;
 use crate::connection::data_command::DataCommand;
@@ -44,6 +45,10 @@ impl Connection {
             return false;
         }
         let routing = host.routing_table();
+        // Only `route` refuses a command that the previous release cannot decode.
+        if routing.cluster_version() < ClusterVersion::SEVENTH {
+            return false;
+        }
         self.choose_order(&routing, host);
         self.may_redirect = self.cluster.may_redirect(&routing, host);
         true
