@@ -82,11 +82,13 @@ pub enum Feature {
     Faults,
     /// A last phase that changes rights and settings, under faults.
     Administration,
+    /// Commands that the previous cluster version refuses.
+    NewCommands,
 }
 
 impl Feature {
     /// All features.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Pipelines,
         Self::Watch,
         Self::Blocking,
@@ -104,6 +106,7 @@ impl Feature {
         Self::Migration,
         Self::Faults,
         Self::Administration,
+        Self::NewCommands,
     ];
 }
 
@@ -133,9 +136,11 @@ impl OracleConfig {
         Self::new(groups, Feature::ALL)
     }
 
-    /// Creates a configuration with all features, and a rolling upgrade from the previous version.
+    /// Creates a configuration with a rolling upgrade from the previous version, and all of that
+    /// version's features.
     pub fn upgrade(groups: u32) -> Self {
-        Self { is_upgrading: true, ..Self::all(groups) }
+        let features = Feature::ALL.into_iter().filter(|it| *it != Feature::NewCommands);
+        Self { is_upgrading: true, ..Self::new(groups, features) }
     }
 }
 

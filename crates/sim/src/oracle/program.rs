@@ -10,7 +10,7 @@ use kontiki_types::LogTime;
 
 use super::Feature;
 use super::keyspace::{ALL_KEYS, KeySet, Keyspace, MEMBERS};
-use super::templates::{FAMILIES, Family, GENERIC, IDLE_WRITES, STRINGS};
+use super::templates::{FAMILIES, Family, GENERIC, IDLE_WRITES, NEW_COMMANDS, STRINGS};
 use crate::random::Random;
 
 /// The body of every script and function. `args` holds commands, each preceded by its length.
@@ -322,6 +322,7 @@ impl Generator {
         }
         let templates = match self.random.below(10) {
             _ if self.favors_idle_writes && self.random.chance(300) => IDLE_WRITES,
+            _ if self.has(Feature::NewCommands) && self.random.chance(50) => NEW_COMMANDS,
             0..5 => self.family.templates,
             5..8 => STRINGS,
             _ => GENERIC,

@@ -205,6 +205,14 @@ pub(super) const STRINGS: &[&str] = &[
     "BITOP AND|OR|XOR $S $S $S",
 ];
 
+/// Commands that the previous cluster version refuses.
+pub(super) const NEW_COMMANDS: &[&str] = &[
+    "INCREX $S -|BYINT,$U|BYFLOAT,$N -|UBOUND,$N|UBOUND,$N,SATURATE -|EX,100,ENX|PXAT,$D|PERSIST",
+    "BITOP DIFF|DIFF1|ANDOR|ONE $S $S $S",
+    "ZUNION|ZINTER 2 $C $C AGGREGATE COUNT WITHSCORES",
+    "ZUNIONSTORE|ZINTERSTORE $C 2 $C $C AGGREGATE COUNT",
+];
+
 /// Commands on keys of any type, and on the whole keyspace.
 pub(super) const GENERIC: &[&str] = &[
     "DEL|UNLINK|EXISTS|TOUCH $K -|$K",
@@ -242,7 +250,7 @@ mod tests {
 
     fn has_template(entry: &Entry) -> bool {
         let families = FAMILIES.iter().flat_map(|family| family.templates);
-        families.chain(STRINGS).chain(GENERIC).any(|template| {
+        families.chain(STRINGS).chain(GENERIC).chain(NEW_COMMANDS).any(|template| {
             let mut words = template.split(' ');
             entry.name.split('|').all(|part| {
                 let alternatives = words.next().unwrap_or_default();
