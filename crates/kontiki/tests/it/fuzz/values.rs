@@ -94,7 +94,7 @@ const EXTREME_SCRIPTS: &[&str] = &[
     "return unpack({}, -2^31, 2^31 - 1)",
     "return redis.call('SET', string.rep('k', 70000), 1)",
     "return {err = 'a\\r\\n+b'}",
-    "return {0/0, 2^63, {double = 0/0}, {big_number = '\\r\\n'}}",
+    "return {0/0, 2^63, {double = 0/0}, {big_number = string.rep('9', 99)}}",
     "\x1bLuaQ",
 ];
 
