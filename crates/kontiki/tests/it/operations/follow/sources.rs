@@ -56,7 +56,7 @@ fn stops_at_what_it_cannot_apply() {
     let oversized = format!("SET bad {}", "x".repeat(45 << 20));
     for (command, name) in [
         ("SETRANGE bad 34000000 x", "SETRANGE"),
-        ("BITOP DIFF bad before half", "BITOP"),
+        ("XADD bad IDMP producer 1 * f v", "XADD"),
         (&oversized, "SET"),
     ] {
         let mut importer = migration.follow();
