@@ -8,6 +8,7 @@
 //!    store again. From here on, the server may have newer writes, so nothing is undone or copied again.
 //! 5. Promote the server, load the function libraries, and save its configuration.
 //! 6. Move the clients of its Sentinels, and then those of the store ([`ExportPhase::Exported`]).
+//! 7. Have the server save the libraries.
 //!
 //! All requests to the server share one connection, which a later cutover closes before it reads either
 //! side's state. That fences this process, and its delayed requests.
@@ -85,7 +86,7 @@ impl Cutover<'_> {
             clients::check_address(target, address, &successor.run_id).await?;
         }
 
-        let Copied { state, writer, libraries, read_only_since } = match state {
+        let Copied { state, mut writer, libraries, read_only_since } = match state {
             Some(state) if phase == Some(ExportPhase::Exported) => {
                 return self.redirect_again(&info, &state, &successor, &redirection).await;
             }
@@ -108,8 +109,9 @@ impl Cutover<'_> {
                 }
             }
         };
+        let has_libraries = !libraries.is_empty();
         let finish = async {
-            self.promote(writer, libraries).await?;
+            self.promote(&mut writer, libraries).await?;
             redirection.commit().await?;
             successor.enter(client, Some(&state), ExportPhase::Exported).await
         };
@@ -119,6 +121,16 @@ impl Cutover<'_> {
             println!("writes were rejected for {} ms", start.elapsed().as_millis());
         }
         println!("the store sends its Sentinel clients to {}", successor.address);
+        if has_libraries {
+            // Only now, so that no client waits for it.
+            let save = async { persistence::save_again(writer.flush().await?).await };
+            save.await.map_err(|error| {
+                anyhow!(
+                    "a crash of {target} would lose its function libraries: {error:#}\nhint: run \
+                     BGSAVE on it"
+                )
+            })?;
+        }
         Ok(())
     }
 
@@ -326,7 +338,7 @@ impl Cutover<'_> {
         Ok(is_demoted)
     }
 
-    async fn promote(&self, mut writer: RedisWriter, libraries: Vec<Bytes>) -> Result<()> {
+    async fn promote(&self, writer: &mut RedisWriter, libraries: Vec<Bytes>) -> Result<()> {
         let target = self.target;
         let redis = writer.flush().await?;
         redis.run(&PROMOTE).await?;
@@ -343,15 +355,7 @@ impl Cutover<'_> {
         }
         // A script cannot load them, so they had to wait for the promotion.
         let mut copier = Copier::new(target, self.allow_partial);
-        let has_libraries = !libraries.is_empty();
-        copier.load_libraries(&mut writer, libraries).await?;
-        let redis = writer.flush().await?;
-        if has_libraries
-            && redis.info("persistence").await?.number("rdb_saves").is_ok_and(|it| it > 0)
-        {
-            // Clients do not wait for this one.
-            redis.try_run(&["BGSAVE", "SCHEDULE"]).await?;
-        }
+        copier.load_libraries(writer, libraries).await?;
         copier.ensure_complete()
     }
 }

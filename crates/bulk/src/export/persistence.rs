@@ -47,3 +47,9 @@ pub(super) async fn save(redis: &mut Connection) -> Result<()> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
+
+/// Repeats [`save`] after further writes, if that has written a file.
+pub(super) async fn save_again(redis: &mut Connection) -> Result<()> {
+    let has_saved = redis.info("persistence").await?.number("rdb_saves").is_ok_and(|it| it > 0);
+    if has_saved { save(redis).await } else { Ok(()) }
+}

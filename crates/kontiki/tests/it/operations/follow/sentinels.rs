@@ -157,7 +157,7 @@ fn clients_of_sentinels_and_of_nodes_move_in_and_back() {
     run(format!("export --cutover {url}"), 1, "--mirror replaces them");
     assert_eq!(redis.client().run("INCR later"), [":2"]);
 
-    // A crash does not bring back the keys from before the import.
+    // A crash neither brings back the keys from before the import, nor loses the libraries.
     let (file, address) = (redis.file.clone(), redis.address.clone());
     drop(redis);
     let program = Program::new(reference.program().expect("a server")).args([file]);
@@ -165,6 +165,7 @@ fn clients_of_sentinels_and_of_nodes_move_in_and_back() {
     let read = || WireClient::new(&address).run("MGET changed deleted");
     let values = until("the keys", || Some(read()).filter(|it| !it[0].starts_with("-LOADING")));
     assert_eq!(values, ["*2", "$2", "$-1"]);
+    assert_eq!(WireClient::new(&address).run("FCALL seven 0"), [":7"]);
 }
 
 /// A store, a server and its Sentinels, whose requests from a cutover pass through an interceptor.
