@@ -207,8 +207,9 @@ pub(super) fn log(context: &Context) -> Result<Value> {
         let found = find_files(&log, |path| name(path).starts_with("segment-"))?;
         found.into_iter().next().context("the log has a segment")
     };
-    // Later frames mark every frame of the oldest segment as durable.
-    check_start_fails(context, oldest, 400)
+    // Compaction may leave a single segment with only `log-keep`, a quarter of its size, in use. A byte
+    // near the start is always in a frame that later ones mark as durable.
+    check_start_fails(context, oldest, 40)
 }
 
 /// Checks that a corrupt snapshot is replaced instead of being sent to a peer.
