@@ -18,6 +18,7 @@ use kontiki_testkit::procfs::peak_rss_bytes;
 use kontiki_testkit::resp;
 use kontiki_testkit::shape::Shape;
 use kontiki_testkit::skip::lacks_loopback_aliases;
+use socket2::SockRef;
 
 use crate::support::{
     Client, Cluster, Nodes, await_balanced_leaders, figure, kontiki, temp_dir, until,
@@ -34,6 +35,11 @@ const ROUNDS: usize = 15;
 
 /// The time limit for a loading client, which may queue behind thousands of others.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The kernel's send buffer of a loading client. Unlike real clients, thousands share the nodes' kernel.
+/// If their waiting requests exhausted its TCP memory, it would drop packets, and the retransmission
+/// backoff would look like a stalled upload.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 /// The groups that the load uses, and that survives the first two nodes.
 const LOADED: u32 = 1;
@@ -134,6 +140,7 @@ fn connect(address: impl ToSocketAddrs) -> TcpStream {
     let socket = TcpStream::connect(address).expect("a connection");
     socket.set_read_timeout(Some(QUEUE_TIMEOUT)).expect("a timeout");
     socket.set_write_timeout(Some(QUEUE_TIMEOUT)).expect("a timeout");
+    SockRef::from(&socket).set_send_buffer_size(SEND_BUFFER_BYTES).expect("a buffer size");
     socket
 }
 
