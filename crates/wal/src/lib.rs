@@ -10,8 +10,8 @@
 //! - [`reserve`]: disk space reserved for when the disk is full.
 //! - [`disk`]: the file system abstraction beneath all of these.
 //!
-//! The state engines and offline verification are in `kontiki-storage`, which re-exports these
-//! modules. The `counter` example builds a replicated service from this crate and `kontiki-raft`.
+//! The state engines and offline verification are in `kontiki-storage`. The `counter` example
+//! builds a replicated service from this crate and `kontiki-raft`.
 //!
 //! # Durability order
 //! - A log batch is durable when its write returns, and only then gets a receipt.

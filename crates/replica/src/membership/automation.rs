@@ -10,7 +10,7 @@ use kontiki_types::{GroupId, Incarnation, NodeId, Slot};
 /// The default of `replace-after` under `groups = "auto"`.
 const REPLACE_AFTER: Duration = Duration::from_secs(600);
 
-/// The most groups under `auto`. A store with more has no snapshot barrier.
+/// The most groups under `auto`. A snapshot barrier must lock them all.
 const GROUPS_MAX: usize = 128;
 
 /// Returns the number of data groups that `groups = "auto"` gives a store.
