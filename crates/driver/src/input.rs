@@ -123,6 +123,8 @@ pub enum Input {
     LimitWriteRate {
         group: GroupId,
         bytes_per_second: u64,
+        /// The bytes by which the last batch's changes have exceeded its entries.
+        excess_bytes: u64,
     },
     /// A fatal error on a storage thread.
     PersistFailed(String),

@@ -100,8 +100,8 @@ impl Driver {
             Input::KeyCounts(counts) => core.share_key_counts(&counts),
             Input::FreeDiskBytes(bytes) => core.set_free_disk_bytes(self.budget.offered(bytes)),
             Input::SnapshotsRemain => self.has_snapshots = true,
-            Input::LimitWriteRate { group, bytes_per_second } => {
-                core.limit_write_rate(group, bytes_per_second);
+            Input::LimitWriteRate { group, bytes_per_second, excess_bytes } => {
+                core.limit_write_rate(group, bytes_per_second, excess_bytes);
             }
             Input::PersistFailed(reason) => {
                 core.persist_failed();

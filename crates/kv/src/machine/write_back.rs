@@ -32,6 +32,8 @@ pub(super) struct WriteBack {
     pub(super) is_forced: bool,
     /// The bytes written since the last call of [`Machine::commit_if_quiet`].
     recent_bytes: u64,
+    /// The total size of the commits since the machine was opened.
+    committed_bytes: u64,
     /// Whether the store is empty, so that the first commit must write the cluster version.
     pub(super) is_new: bool,
 }
@@ -60,6 +62,11 @@ impl<S: Store> Machine<S> {
     /// Returns the size of the changes that the store lacks.
     pub fn uncommitted_bytes(&self) -> usize {
         self.overlay.dirty_bytes()
+    }
+
+    /// Returns the size of all changes since the machine was opened. A row counts once per commit.
+    pub fn changed_bytes(&self) -> u64 {
+        self.write_back.committed_bytes + self.uncommitted_bytes() as u64
     }
 
     /// Commits all applied changes to the store.
@@ -146,6 +153,7 @@ impl<S: Store> Machine<S> {
             self.put_cluster_version();
         }
         self.state.tables.markers.commit();
+        self.write_back.committed_bytes = self.changed_bytes();
         self.overlay.unload_collections(&self.store)?;
         let layer = self.overlay.take_dirty()?;
         self.report_usage();

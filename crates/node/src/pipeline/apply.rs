@@ -93,13 +93,15 @@ pub(crate) struct ApplyStage<E: Engine> {
     pub(crate) pending_inputs: Vec<Input>,
 }
 
-/// A batch being applied, for metrics.
+/// A batch being applied, for metrics and throttling.
 pub(crate) struct BatchStart {
     started_at: Instant,
     entries: usize,
     bytes: usize,
     /// The garbage counts before the batch.
     garbage: (usize, u64),
+    /// The size of the state's changes before the batch.
+    changed_bytes: u64,
     /// The applied index before the batch, if peers subscribe to its changes.
     published_after: Option<Index>,
 }
@@ -407,15 +409,15 @@ impl<E: Engine> ApplyStage<E> {
         let at = Instant::now();
         self.stage.set_waits_for_disk(self.meter.waits_for_disk());
         let published_after = self.node.pubsub.begin_batch(&mut self.stage, group);
-        let mut garbage = Default::default();
+        let (mut garbage, mut changed_bytes) = Default::default();
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
-            garbage = machine.gc_stats();
+            (garbage, changed_bytes) = (machine.gc_stats(), machine.changed_bytes());
             machine.enable_write_back();
             // When inline, leave garbage collection to the apply thread's idle time.
             machine.defer_gc(self.inline_until.is_some());
         }
         let (entries, bytes) = (batch.len(), payload_bytes(batch));
-        BatchStart { started_at: at, entries, bytes, garbage, published_after }
+        BatchStart { started_at: at, entries, bytes, garbage, changed_bytes, published_after }
     }
 
     /// Publishes a group's statistics after a batch, and schedules a flush if needed.
@@ -481,6 +483,7 @@ impl<E: Engine> ApplyStage<E> {
             self.flush(group, FlushReason::Deleted)?;
         }
         self.flush_if_due(group);
+        self.throttle_if_due(group, start);
         self.relieve_write_buffer()
     }
 

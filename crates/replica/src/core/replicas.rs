@@ -186,10 +186,13 @@ impl Core {
         &self.stalled_migrations
     }
 
-    /// Limits the clients' writes to a group that this node leads, for the next two seconds.
-    pub fn limit_write_rate(&mut self, group: GroupId, bytes_per_second: u64) {
+    /// Limits the clients' writes to a group that this node leads, for at least two seconds.
+    ///
+    /// Writes are charged for their entries in advance. `excess_bytes` is what those that were just
+    /// applied have changed beyond that.
+    pub fn limit_write_rate(&mut self, group: GroupId, bytes_per_second: u64, excess_bytes: u64) {
         if let Some(group) = self.context.replicas.get_mut(group) {
-            group.limit_write_rate(bytes_per_second, self.context.now);
+            group.limit_write_rate(bytes_per_second, excess_bytes, self.context.now);
         }
     }
 

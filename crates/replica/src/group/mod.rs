@@ -454,8 +454,8 @@ impl Group {
         self.throttle.begin(slots, key_bytes_min, now);
     }
 
-    pub(crate) fn limit_write_rate(&mut self, bytes_per_second: u64, now: Instant) {
-        self.throttle.limit_rate(bytes_per_second, now);
+    pub(crate) fn limit_write_rate(&mut self, bytes_per_second: u64, excess: u64, now: Instant) {
+        self.throttle.limit_rate(bytes_per_second, excess, now);
     }
 
     /// Returns the timestamp for an entry proposed now.

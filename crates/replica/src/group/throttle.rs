@@ -33,6 +33,10 @@ const KEYS_CHARGE_MAX: u64 = BYTES_PER_SECOND / 4;
 /// How long throttling lasts after its last renewal.
 const THROTTLE_DURATION: Duration = Duration::from_secs(1);
 
+/// The longest that short writes wait for what earlier ones have stored. Each of those may add a sorted
+/// run, so a shorter wait would not outlast a compaction of gigabytes.
+const EXCESS_DELAY_MAX: Duration = Duration::from_secs(4);
+
 /// The account of one rate.
 #[derive(Debug, Default)]
 struct Bucket {
@@ -75,11 +79,22 @@ impl GroupLimiter {
     /// The size up to which a write need not wait for a large one to be paid off.
     const SMALL_BYTES: usize = 1 << 10;
 
+    fn cost(&self, bytes: u64) -> Duration {
+        Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_second)
+    }
+
+    /// Charges for changes beyond the size of their entries. A short write may store megabytes, as a
+    /// copy of a value or as its reply.
+    fn charge_excess(&mut self, bytes: u64, now: Instant) {
+        let paid_at = self.small.paid_at.max(now) + self.cost(bytes).min(EXCESS_DELAY_MAX);
+        // A follower admits no writes, so nothing else would bound its debt.
+        self.small.paid_at = paid_at.min(now + EXCESS_DELAY_MAX);
+    }
+
     fn admits(&mut self, proposal: &[u8], now: Instant) -> bool {
         let bytes = proposal.len();
         // One write must not hold up those behind it for long.
-        let cost = Duration::from_micros(bytes as u64 * 1_000_000 / self.bytes_per_second)
-            .min(THROTTLE_DURATION);
+        let cost = self.cost(bytes as u64).min(THROTTLE_DURATION);
         let is_small = bytes <= Self::SMALL_BYTES || Proposal::is_round(proposal);
         let bucket = if is_small { &mut self.small } else { &mut self.large };
         bucket.admits(cost, now)
@@ -109,9 +124,10 @@ impl Throttle {
     }
 
     /// Starts or renews throttling of the whole group.
-    pub(super) fn limit_rate(&mut self, bytes_per_second: u64, now: Instant) {
+    pub(super) fn limit_rate(&mut self, bytes_per_second: u64, excess_bytes: u64, now: Instant) {
         self.group.bytes_per_second = bytes_per_second.max(1);
-        self.group.until = now + 2 * THROTTLE_DURATION;
+        self.group.charge_excess(excess_bytes, now);
+        self.group.until = self.group.small.paid_at.max(now + 2 * THROTTLE_DURATION);
     }
 
     pub(super) fn deferred_count(&self) -> u64 {
@@ -289,13 +305,34 @@ mod tests {
         let (mut throttle, slot, at) =
             (Throttle::default(), Slot::default(), |millis: u64| Instant(millis * 1000));
         let admitted = (0..1000).filter(|millis| {
-            throttle.limit_rate(1 << 20, at(*millis));
+            throttle.limit_rate(1 << 20, 0, at(*millis));
             throttle.reopen();
             assert!(throttle.admits(&append(slot, 100), at(*millis)));
             throttle.admits(&append(slot, 64 << 10), at(*millis))
         });
         assert_eq!(admitted.count(), 17);
         assert!((0..10).all(|_| throttle.admits(&append(slot, 1 << 20), at(3000))));
+    }
+
+    #[test]
+    fn short_writes_are_paced_by_what_they_store() {
+        let (mut throttle, write, at) =
+            (Throttle::default(), append(Slot::default(), 1), |millis: u64| Instant(millis * 1000));
+        let admitted = (0..1000).filter(|millis| {
+            throttle.reopen();
+            let is_admitted = throttle.admits(&write, at(*millis));
+            if is_admitted {
+                throttle.limit_rate(8 << 20, 1 << 20, at(*millis));
+            }
+            is_admitted
+        });
+        assert_eq!(admitted.count(), 9);
+
+        (0..100).for_each(|_| throttle.limit_rate(8 << 20, u64::MAX, at(1000)));
+        for (millis, is_admitted) in [(4900, false), (5000, true)] {
+            throttle.reopen();
+            assert_eq!(throttle.admits(&write, at(millis)), is_admitted);
+        }
     }
 
     #[test]

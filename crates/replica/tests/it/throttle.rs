@@ -37,7 +37,7 @@ fn check_writes_wait_in_order(writes: u64, value_bytes: usize, renew: impl Fn(&m
 #[test]
 fn compaction_delays_writes_but_fails_none() {
     check_writes_wait_in_order(12, 64 << 10, |world, leader| {
-        world.core(leader).limit_write_rate(GROUP, 64 << 10);
+        world.core(leader).limit_write_rate(GROUP, 64 << 10, 0);
     });
 }
 

@@ -6,7 +6,7 @@ use kontiki_apply::StageError;
 use kontiki_storage::engine::{Engine, GroupStore, Persist};
 use kontiki_types::GroupId;
 
-use super::ApplyStage;
+use super::{ApplyStage, BatchStart};
 use crate::input::Input;
 use crate::pipeline::persist::{FlushReason, PersistJob};
 
@@ -23,8 +23,7 @@ impl<E: Engine> ApplyStage<E> {
         Ok(())
     }
 
-    /// Requests a space check unless one is pending, a flush if memory is short, and slower writes
-    /// if compaction is behind.
+    /// Requests a space check unless one is pending, and a flush if memory is short.
     pub(super) fn flush_if_due(&self, group: GroupId) {
         let Some(machine) = self.stage.machines().get(group) else { return };
         let persister = machine.store().persister();
@@ -36,8 +35,16 @@ impl<E: Engine> ApplyStage<E> {
         if persister.is_due() {
             send(FlushReason::Memory);
         }
-        if let Some(bytes_per_second) = persister.write_rate() {
-            self.node.local.events.send(Input::LimitWriteRate { group, bytes_per_second });
+    }
+
+    /// Requests slower writes after a batch, if compaction is behind.
+    pub(super) fn throttle_if_due(&self, group: GroupId, batch: &BatchStart) {
+        let Some(machine) = self.stage.machines().get(group) else { return };
+        if let Some(bytes_per_second) = machine.store().persister().write_rate() {
+            let expected = batch.changed_bytes + batch.bytes as u64;
+            let excess_bytes = machine.changed_bytes().saturating_sub(expected);
+            let limit = Input::LimitWriteRate { group, bytes_per_second, excess_bytes };
+            self.node.local.events.send(limit);
         }
     }
 
