@@ -31,6 +31,8 @@ const RUNS_MAX: u64 = 48;
 const FILES_MAX: usize = 250;
 const DESCRIPTORS_MAX: usize = 300;
 
+const LITTLE_MEMORY: &str = "32MiB";
+
 /// Nodes on a fast clock, and a model of their keys.
 struct Store {
     nodes: Nodes,
@@ -38,6 +40,8 @@ struct Store {
     settings: Vec<String>,
     library: PathBuf,
     speed: u32,
+    /// The `memory` of the nodes that start next.
+    memory: &'static str,
     /// The keys whose last write was acknowledged. `None` is a deleted key.
     model: BTreeMap<String, Option<String>>,
     random: SplitMix64,
@@ -48,8 +52,8 @@ impl Store {
     fn start(nodes: Nodes, size: u64, settings: &[&str]) -> Option<Self> {
         let library = preload::build(&nodes.dir, include_str!("fast_clock.c"))?;
         let settings = settings.iter().map(|it| (*it).to_owned()).collect();
-        let (model, random) = (BTreeMap::new(), SplitMix64::new(1));
-        let mut store = Self { nodes, size, settings, library, speed: 1, model, random };
+        let (memory, model, random) = (LITTLE_MEMORY, BTreeMap::new(), SplitMix64::new(1));
+        let mut store = Self { nodes, size, settings, library, speed: 1, memory, model, random };
         (1..=size).for_each(|id| store.start_node(id));
         store.nodes.await_ready();
         Some(store)
@@ -57,8 +61,9 @@ impl Store {
 
     /// Starts a node. Its timeouts for elections and requests are the same in real time at any speed.
     fn start_node(&mut self, id: u64) {
-        let mut command = self.nodes.command(id, self.size, &["--log-keep", "64KiB"]);
-        command.args(&self.settings).env("KONTIKI_MOVE_STOPS", &self.nodes.dir);
+        let mut command = self.nodes.command_with_memory(id, self.size, self.memory);
+        command.args(["--log-keep", "64KiB"]).args(&self.settings);
+        command.env("KONTIKI_MOVE_STOPS", &self.nodes.dir);
         for (name, millis) in [
             ("HEARTBEAT", 50),
             ("ELECTION_TIMEOUT", 400),
@@ -287,8 +292,11 @@ fn nightly_paused_migration() {
 fn nightly_snapshot_installation() {
     let keys: u64 = scaled(1200, 130) * 32;
     let Some(mut store) = Store::start(Nodes::new(), 3, &["--groups", "1"]) else { return };
-    store.nodes.kill(3);
+    // The load would flush as often, and be throttled to about a MiB per second.
+    store.memory = "1GiB";
+    store.restart(&[1, 2, 3], &[1, 2], 1);
     store.load(keys, 32 << 10);
+    store.memory = LITTLE_MEMORY;
     let await_flushes = |store: &Store, flushes: u64| {
         until("the installation", || {
             store.assert_bounded(3);
