@@ -179,8 +179,8 @@ fn hdfs_paths_cannot_escape_root() {
 
 /// A two-step job with sorted values and counters must match the output of mrjob's own runner.
 #[test]
-#[ignore = "slow"]
-fn mrjob_runs_unchanged() {
+#[ignore = "nightly"]
+fn nightly_mrjob_runs_unchanged() {
     let Some(python) = python("client-mrjob", "mrjob/requirements.txt") else {
         return skipped("mrjob cannot be installed");
     };

@@ -399,8 +399,8 @@ fn fences_output_of_stale_attempt() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn fences_output_of_stale_attempt_when_sharded() {
+#[ignore = "nightly"]
+fn nightly_fences_output_of_stale_attempt_when_sharded() {
     check_fencing(3);
 }
 
@@ -503,8 +503,8 @@ fn authenticates_with_password() {
 
 /// A view lives on one node. If that node dies, the job fails with a clear error.
 #[test]
-#[ignore = "slow"]
-fn job_fails_when_view_is_lost() {
+#[ignore = "nightly"]
+fn nightly_job_fails_when_view_is_lost() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::with_shape(dir.path(), "", Options::default(), Shape::new(3, 1));
     store.fill(&sample_pairs(100));

@@ -274,8 +274,8 @@ impl Drop for Finish<'_> {
 }
 
 #[test]
-#[ignore = "slow"]
-fn pods_form_heal_grow_and_roll_without_an_operator() {
+#[ignore = "nightly"]
+fn nightly_pods_form_heal_grow_and_roll_without_an_operator() {
     let Some(mut release) = Release::new() else { return };
     let port = release.port;
     release.upgrade("nodes=3");

@@ -205,8 +205,8 @@ fn files(path: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-#[ignore = "slow"]
-fn full_disk() {
+#[ignore = "nightly"]
+fn nightly_full_disk() {
     const KEYS: u64 = 10_000;
     let (_root, dir) = temp_dir();
     let Some(disk) = Mount::tmpfs(&dir.join("disk"), 200) else { return };
@@ -253,8 +253,8 @@ fn nightly_lagging_replica() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn lost_majority() {
+#[ignore = "nightly"]
+fn nightly_lost_majority() {
     const KEYS: u64 = 4000;
     let Some(mut store) = Store::start(Nodes::new(), 3, &["--groups", "3"]) else { return };
     store.load(KEYS, 16);

@@ -12,8 +12,8 @@ fn ready(cluster: &Cluster, node: usize) -> (bool, String) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn clock_advances_and_isolated_leader_is_unready() {
+#[ignore = "nightly"]
+fn nightly_clock_advances_and_isolated_leader_is_unready() {
     let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);
     let start = Instant::now();

@@ -61,8 +61,8 @@ fn run_transfers(address: &str, owner: u64, stop: &AtomicBool) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn store_grows_repairs_and_shrinks_under_transactions() {
+#[ignore = "nightly"]
+fn nightly_store_grows_repairs_and_shrinks_under_transactions() {
     let Some(mut nodes) = (!lacks_loopback_aliases()).then(Nodes::new) else { return };
     let stop = &AtomicBool::new(false);
     nodes.start(1, 1, &SETTINGS);

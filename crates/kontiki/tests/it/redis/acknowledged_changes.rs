@@ -107,8 +107,8 @@ fn blocked_client_loses_its_rights_and_leaves_the_job() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn group_without_a_majority_fails_only_the_change() {
+#[ignore = "nightly"]
+fn nightly_group_without_a_majority_fails_only_the_change() {
     if lacks_loopback_aliases() {
         return;
     }

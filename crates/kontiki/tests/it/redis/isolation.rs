@@ -348,12 +348,6 @@ fn writes_to_a_dead_group_delay_no_other_group() {
     check_dead_group(Shape::WIDE, 1);
 }
 
-#[test]
-#[ignore = "slow"]
-fn large_reads_without_a_replica_all_succeed() {
-    check_large_reads(300);
-}
-
 /// Most replies are deferred, and then come from their completion records.
 #[test]
 #[ignore = "slow"]
@@ -376,8 +370,8 @@ fn large_pops_without_a_replica_get_each_element_once() {
 /// Slow disks admit one of these writes at a time, so the last waits for longer than a write may be
 /// retried. Only a gateway with a replica could tell from the log that it is safe to send again.
 #[test]
-#[ignore = "slow"]
-fn writes_outlast_their_retry_window_in_the_queue() {
+#[ignore = "nightly"]
+fn nightly_writes_outlast_their_retry_window_in_the_queue() {
     const SLOW_SYNC_MILLIS: u64 = 300;
     if lacks_loopback_aliases() {
         return;

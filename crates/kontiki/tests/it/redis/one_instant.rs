@@ -68,8 +68,8 @@ fn keyspace_reads_find_a_key_that_keeps_moving() {
 
 /// All keys of a transaction share one deadline, and some group has keys that expire at any moment.
 #[test]
-#[ignore = "slow"]
-fn dbsize_expires_all_groups_at_one_time() {
+#[ignore = "nightly"]
+fn nightly_dbsize_expires_all_groups_at_one_time() {
     const KEYS: usize = 7;
     let script = "for i = 1, ARGV[2] do redis.call('SET', ARGV[1] .. ':' .. i, 'v', 'PX', 40) end
         return 1";

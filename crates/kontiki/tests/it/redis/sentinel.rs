@@ -141,8 +141,8 @@ fn partitioned_master_disconnects_its_clients() {
 /// Regression test: a node that still replayed its log became the master, and answered `CLUSTERDOWN`.
 /// A peer that restarted meanwhile took it for a clone.
 #[test]
-#[ignore = "slow"]
-fn replaying_node_is_neither_master_nor_healthy_nor_a_clone() {
+#[ignore = "nightly"]
+fn nightly_replaying_node_is_neither_master_nor_healthy_nor_a_clone() {
     if kontiki_testkit::skip::lacks_loopback_aliases() {
         return;
     }

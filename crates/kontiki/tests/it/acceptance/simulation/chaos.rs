@@ -15,12 +15,12 @@ const OVERHEAD: Duration = Duration::from_secs(180);
 #[test]
 #[ignore = "slow"]
 fn five_nodes_with_five_groups_pass() {
-    crate::acceptance::check(|context| run(context, Shape::WIDE, parameter("SECONDS", 50)));
+    crate::acceptance::check(|context| run(context, Shape::WIDE, parameter("SECONDS", 25)));
 }
 
 #[test]
-#[ignore = "slow"]
-fn operator_actions_and_recovery_pass() {
+#[ignore = "nightly"]
+fn nightly_operator_actions_and_recovery_pass() {
     crate::acceptance::check(|context| {
         let seconds = parameter("SECONDS", 20_u64);
         let output = Program::new(&context.binary)

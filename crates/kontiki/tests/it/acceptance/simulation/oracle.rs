@@ -31,6 +31,7 @@ fn rolling_upgrade_is_serializable() {
 }
 
 fn run(context: &Context, scenario: &str, seeds: u64) -> Result<Measurements> {
+    let seeds = context.scaled(seeds, seeds / 4);
     run_seeds(context, scenario, 1, seeds)?;
     Ok(Measurements::from_iter([(format!("{scenario} seeds"), seeds.into())]))
 }

@@ -13,8 +13,8 @@ use crate::support::scaled;
 const TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 #[test]
-#[ignore = "slow"]
-fn seeds_pass_deterministically() {
+#[ignore = "nightly"]
+fn nightly_seeds_pass_deterministically() {
     crate::acceptance::check(|context| {
         let mut measurements = Measurements::new();
         for (scenario, seeds) in [("swarm", 50), ("shards", 4)] {

@@ -18,8 +18,8 @@ use crate::support::{figure, kontiki, run};
 const FILL: &str = "for n = ARGV[1], ARGV[1] + 999 do redis.call('SET', 'key:' .. n, ARGV[2]) end";
 
 #[test]
-#[ignore = "slow"]
-fn running_queue_moves_without_losing_a_job() {
+#[ignore = "nightly"]
+fn nightly_running_queue_moves_without_losing_a_job() {
     let Some(home) = applications() else { return };
     let Some(mut migration) = Migration::start(Reference::Redis8, 3, 3) else { return };
     let keys: usize = parameter("KEYS", 2000);

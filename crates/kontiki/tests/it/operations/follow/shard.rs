@@ -7,8 +7,8 @@ use super::fixture::{Migration, run_all};
 use crate::support::{Redis, WireClient, until};
 
 #[test]
-#[ignore = "slow"]
-fn every_mode_names_the_shard() {
+#[ignore = "nightly"]
+fn nightly_every_mode_names_the_shard() {
     let Some(migration) = Migration::small(Reference::Redis7) else { return };
     let bus = ports::free_address().expect("a port").port().to_string();
     let flags = ["--cluster-enabled", "yes", "--cluster-port", &bus];
