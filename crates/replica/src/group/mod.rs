@@ -682,7 +682,7 @@ impl Group {
         self.has_requests()
             || self.changes.current.is_some()
             || self.leading.has_transactions()
-            || self.publications.holds_answers()
+            || self.publications.holds_steps()
     }
 
     /// Returns the replica's role if the group is quiescent.
@@ -853,9 +853,10 @@ impl Group {
     /// Returns all waiting requests to the router, and ends any membership change, before the
     /// replica is closed.
     pub(crate) fn abandon(&mut self, node: &mut GroupContext<'_>) {
+        // First, since it may release reads.
+        self.poll_publications(Instant::MAX, node);
         self.return_all_requests(node);
         self.abandon_change(node);
-        self.poll_publications(Instant::MAX, node);
     }
 
     fn return_all_requests(&mut self, node: &mut GroupContext<'_>) {

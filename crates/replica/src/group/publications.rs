@@ -11,7 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use kontiki_routing::{Caller, Response};
+use kontiki_commands::command::txn::locks::Footprint;
+use kontiki_commands::command::txn::protocol::CommitRecord;
+use kontiki_routing::{Caller, PendingRead, Response};
 use kontiki_types::{ClientId, ClusterVersion, Index, Instant, NodeId};
 
 use super::coordinator::STEP_CONNECTION;
@@ -27,6 +29,16 @@ struct Peer {
     awaited_from: Index,
 }
 
+/// A step that could lead to a later message.
+#[derive(Debug)]
+pub(super) enum HeldStep {
+    Answer(Caller, Response),
+    /// The read that yields the vote of a split transaction.
+    DryRun(PendingRead),
+    /// The delivery of a commit that the leader has found by a scan.
+    Decision(CommitRecord),
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Publications {
     /// The end of the log when the replica was opened.
@@ -37,8 +49,8 @@ pub(super) struct Publications {
     peers: BTreeMap<NodeId, Peer>,
     /// The applied entries that a node has yet to deliver, each with its deadline.
     pending: BTreeMap<Index, Instant>,
-    /// The answers that wait for the pending entries up to their own.
-    held: VecDeque<(Index, Caller, Response)>,
+    /// The steps that wait for the pending entries up to an index.
+    held: VecDeque<(Index, HeldStep)>,
 }
 
 impl Publications {
@@ -46,7 +58,7 @@ impl Publications {
         Self { recovered, ..Self::default() }
     }
 
-    pub(super) fn holds_answers(&self) -> bool {
+    pub(super) fn holds_steps(&self) -> bool {
         !self.held.is_empty()
     }
 
@@ -97,14 +109,32 @@ impl Group {
         answer: Response,
         node: &mut GroupContext<'_>,
     ) {
-        let publications = &mut self.publications;
-        if !publications.is_delivered(index)
-            && (publications.pending.contains_key(&index) || client.connection == STEP_CONNECTION)
-            && publications.held.len() < node.config.waiting_max
-        {
-            return publications.held.push_back((index, caller, answer));
+        if self.publications.pending.contains_key(&index) || client.connection == STEP_CONNECTION {
+            return self.after_delivery(index, HeldStep::Answer(caller, answer), node);
         }
         self.answer_write(index, caller, answer, node);
+    }
+
+    /// Takes a step once the messages of all entries up to `index` are delivered.
+    pub(super) fn after_delivery(
+        &mut self,
+        index: Index,
+        step: HeldStep,
+        node: &mut GroupContext<'_>,
+    ) {
+        let publications = &mut self.publications;
+        if !publications.is_delivered(index) && publications.held.len() < node.config.waiting_max {
+            return publications.held.push_back((index, step));
+        }
+        match step {
+            HeldStep::Answer(caller, answer) => self.answer_write(index, caller, answer, node),
+            HeldStep::DryRun(read) => self.read(read, node),
+            HeldStep::Decision(record) if self.is_leader() => {
+                self.deliver(record, Footprint::default(), node);
+            }
+            // The next leader finds the record too.
+            HeldStep::Decision(_) => {}
+        }
     }
 
     /// Ends the barriers that are complete, or that time out by `now`.
@@ -140,9 +170,9 @@ impl Group {
         }
         peers.retain(|peer, _| awaited.contains(peer));
         while self.publications.held.front().is_some_and(|it| self.publications.is_delivered(it.0))
-            && let Some((index, caller, answer)) = self.publications.held.pop_front()
+            && let Some((index, step)) = self.publications.held.pop_front()
         {
-            self.answer_write(index, caller, answer, node);
+            self.after_delivery(index, step, node);
         }
         self.finish_applied_batches(&BTreeSet::new(), node);
     }

@@ -19,6 +19,7 @@ use kontiki_types::{ClusterVersion, Index, Instant, LogId, LogTime, NodeId, Term
 use kontiki_values::Reply;
 
 use super::admission::Admission;
+use super::publications::HeldStep;
 use super::write_table::{Id, WriteTable};
 use super::{Group, GroupContext, QUEUED_MAX};
 use crate::ownership::required_version_of_call;
@@ -557,7 +558,8 @@ impl Group {
                 // The part's keys are locked now, so this replica knows what its replay will reply.
                 let PendingWrite { caller, to, deadline, .. } = pending;
                 let read = DryRun { id, own_part: None }.into();
-                self.read(PendingRead { caller, read, to, deadline }, node);
+                let step = HeldStep::DryRun(PendingRead { caller, read, to, deadline });
+                self.after_delivery(outcome.index, step, node);
                 continue;
             }
             let answer = match outcome.verdict {

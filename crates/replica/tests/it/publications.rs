@@ -4,8 +4,8 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::numbers::IncrBy;
 use kontiki_commands::command::txn::publish::Publish;
-use kontiki_routing::{Message, RequestBody, Target};
-use kontiki_types::{NodeId, Slot};
+use kontiki_routing::{Caller, ChangeKind, Message, RequestBody, Target};
+use kontiki_types::{GroupId, NodeId, Slot};
 
 use crate::world::{World, client, session};
 
@@ -56,6 +56,46 @@ fn reply_and_participants_wait_for_a_lagging_replica() {
     world.resume_apply();
     world.run(30);
     assert!(world.take_answer(gateway, first).is_some());
+    for node in world.nodes.values() {
+        assert_eq!(node.delivered, ["c 1", "c 2"]);
+    }
+}
+
+/// The vote of a split transaction comes from a read, and used to pass the barrier.
+#[test]
+fn later_transaction_waits_for_a_lagging_replica() {
+    let mut world = world();
+    let (gateway, slow) = (world.leader(1).unwrap(), follower(&world));
+    world.stall_apply(slow);
+    publish(&mut world, gateway, 1, &["a"]);
+    world.run(30);
+    publish(&mut world, gateway, 2, &["b", "a"]);
+    world.run(30);
+    assert_eq!(world.node(gateway).delivered, ["c 1"]);
+    world.resume_apply();
+    world.run(30);
+    for node in world.nodes.values() {
+        assert_eq!(node.delivered, ["c 1", "c 2"]);
+    }
+}
+
+#[test]
+fn decision_of_a_new_leader_waits_for_a_lagging_replica() {
+    let mut world = world();
+    let (old, slow) = (world.leader(1).unwrap(), follower(&world));
+    let new = (1..=3).find(|node| ![old, slow].contains(node)).unwrap();
+    // A node that only applies slowly would get the message from the new leader.
+    world.partitioned.insert(NodeId(slow));
+    publish(&mut world, old, 1, &["b", "a"]);
+    world.run(30);
+    let caller = Caller { connection: 0, ticket: 0 };
+    world.core(old).change(GroupId(1), caller, ChangeKind::Transfer(NodeId(new)));
+    world.until("the transfer", |world| world.leader(1) == Some(new));
+    publish(&mut world, new, 2, &["a"]);
+    world.run(60);
+    assert_eq!(world.node(new).delivered, ["c 1"]);
+    world.partitioned.clear();
+    world.run(500);
     for node in world.nodes.values() {
         assert_eq!(node.delivered, ["c 1", "c 2"]);
     }

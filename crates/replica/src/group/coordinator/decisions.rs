@@ -22,6 +22,7 @@ use kontiki_types::{CollectBTree, GroupId, Index, Instant, Slot};
 use kontiki_values::Reply;
 
 use crate::effect::Effect;
+use crate::group::publications::HeldStep;
 use crate::group::{Group, GroupContext};
 use crate::txn::messages::{Purpose, StepResult};
 
@@ -105,7 +106,7 @@ impl Group {
     }
 
     /// Starts to deliver a commit decision.
-    pub(super) fn deliver(
+    pub(in crate::group) fn deliver(
         &mut self,
         record: CommitRecord,
         footprint: Footprint,
@@ -235,9 +236,10 @@ impl Group {
         let own_term = self.client(super::TXN_CONNECTION);
         for record in committed {
             // The batch of a commit that has only just been applied delivers it.
-            let id = record.txn.id;
-            if id.client != own_term || !self.leading.coordinator.batches.contains_key(&id.seq.0) {
-                self.deliver(record, Footprint::default(), node);
+            let (id, coordinator) = (record.txn.id, &self.leading.coordinator);
+            let has_batch = id.client == own_term && coordinator.batches.contains_key(&id.seq.0);
+            if !has_batch && !coordinator.decisions.deliveries.contains_key(&id) {
+                self.after_delivery(self.state.applied.index, HeldStep::Decision(record), node);
             }
         }
         let now = self.next_timestamp(node.now, node.wall, node.id, node.clocks);
