@@ -16,9 +16,9 @@ use kontiki_commands::command::txn::protocol::CommitRecord;
 use kontiki_routing::{Caller, PendingRead, Response};
 use kontiki_types::{ClientId, ClusterVersion, Index, Instant, NodeId};
 
-use super::coordinator::STEP_CONNECTION;
 use super::{Group, GroupContext};
 use crate::peer::Notice;
+use crate::txn::messages::STEP_CONNECTION;
 
 const DELIVERY_TIMEOUT: Duration = Duration::from_millis(250);
 

@@ -10,6 +10,10 @@ use kontiki_routing::{Caller, Failure, RequestBody, Response};
 use kontiki_types::{GroupId, LogTime, NodeId, Term};
 use kontiki_values::Reply;
 
+/// The connection numbers in the client ids of transactions, and of their steps.
+pub(crate) const TXN_CONNECTION: u64 = u64::MAX - 2;
+pub(crate) const STEP_CONNECTION: u64 = u64::MAX - 3;
+
 /// A message about the locks of a transaction in one group. Any of them may be lost.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LockMessage {

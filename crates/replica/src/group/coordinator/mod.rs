@@ -47,7 +47,9 @@ use kontiki_values::Reply;
 use super::admission::decode;
 use super::{Group, GroupContext};
 use crate::effect::{Effect, ScriptTrace, TimeClass};
-use crate::txn::messages::{Purpose, StepResult, StepTicket, TxnOutput};
+use crate::txn::messages::{
+    Purpose, STEP_CONNECTION, StepResult, StepTicket, TXN_CONNECTION, TxnOutput,
+};
 use crate::txn::queue::{Expiry, Lane, QueuedRequest, RequestQueue, Schedule};
 use decisions::Decisions;
 use linger::Linger;
@@ -87,10 +89,6 @@ const SLOW_MAX: usize = 4;
 
 /// The most batches in progress, including those that wait for locks.
 const BATCHES_MAX: usize = 32;
-
-/// The connection numbers in the client ids of transactions, and of their steps.
-const TXN_CONNECTION: u64 = u64::MAX - 2;
-pub(super) const STEP_CONNECTION: u64 = u64::MAX - 3;
 
 /// An attempt to execute and commit some requests.
 #[derive(Debug)]
