@@ -18,7 +18,7 @@ use kontiki_testkit::root::Mount;
 use kontiki_types::SplitMix64;
 
 use crate::support::{
-    Client, Nodes, TIMEOUT, await_probe, kontiki, preload, run, scaled, temp_dir, until,
+    Client, Nodes, TIMEOUT, await_probe, kontiki, preload, probe, run, scaled, temp_dir, until,
 };
 
 const PERIODS: u32 = 1000;
@@ -167,6 +167,17 @@ impl Store {
         }
     }
 
+    /// Waits until a node is ready. Each flush restarts the time limit, since it may have to install
+    /// a large snapshot.
+    fn await_ready(&self, id: u64) {
+        let is_ready = || probe(&self.nodes.http(id), "/readyz").is_some_and(|it| it.0 == 200);
+        let flushes = || self.metric(id, "kontiki_state_persists_total");
+        while !is_ready() {
+            let before = flushes();
+            until("readiness or a flush", || (is_ready() || flushes() > before).then_some(()));
+        }
+    }
+
     /// Restarts all nodes at normal speed, and checks every key through each.
     fn assert_recovers(mut self, running: &[u64]) {
         running.iter().for_each(|id| self.nodes.kill(*id));
@@ -176,7 +187,7 @@ impl Store {
             assert!(matches!(verified, Some((true, _))), "node {id}: {verified:?}");
         }
         self.restart(&[], &all, 1);
-        self.nodes.await_ready();
+        all.iter().for_each(|id| self.await_ready(*id));
         self.nodes.await_voters(1, |groups| groups.iter().all(|voters| *voters == all));
         assert!(self.model.values().flatten().count() > 100, "too few keys are known");
         for id in all {
@@ -297,11 +308,14 @@ fn nightly_snapshot_installation() {
     store.restart(&[1, 2, 3], &[1, 2], 1);
     store.load(keys, 32 << 10);
     store.memory = LITTLE_MEMORY;
+    // The time limit is for each flush, since a thousand of them take minutes.
     let await_flushes = |store: &Store, flushes: u64| {
-        until("the installation", || {
-            store.assert_bounded(3);
-            (store.metric(3, "kontiki_state_persists_total") >= flushes).then_some(())
-        });
+        for flush in 1..=flushes {
+            until(&format!("flush {flush} of the installation"), || {
+                store.assert_bounded(3);
+                (store.metric(3, "kontiki_state_persists_total") >= flush).then_some(())
+            });
+        }
     };
     // The node is killed late in one installation, and frozen early in the next.
     store.start_node(3);

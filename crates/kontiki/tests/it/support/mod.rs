@@ -22,7 +22,7 @@ pub(crate) use client::{Client, WireClient};
 pub(crate) use cluster::{Cluster, Gateways, await_balanced_leaders};
 pub(crate) use harness::{figure, golden, kontiki, run};
 pub(crate) use kontiki_testkit::form::{is_full, scaled};
-pub(crate) use nodes::{Nodes, await_probe};
+pub(crate) use nodes::{Nodes, await_probe, probe};
 pub(crate) use redis::Redis;
 pub(crate) use release::{PREVIOUS_VERSION, previous_release, unpack};
 
