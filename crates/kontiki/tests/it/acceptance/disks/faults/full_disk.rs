@@ -41,7 +41,14 @@ pub(super) fn run(context: &Context) -> Result<Value> {
     }
     let leader = cluster.leader(1, 1);
     let next = cluster.nodes[(leader + 1) % 3].id.to_string();
-    cluster_command_with_timeout(context, &cluster, leader, &["transfer", "--to", &next], TIMEOUT)?;
+    // The disks are found full one after another. Until all are, a sick node may not take over.
+    wait::until("the transfer", TIMEOUT, || {
+        let transfer = ["transfer", "--to", &next];
+        match cluster_command_with_timeout(context, &cluster, leader, &transfer, TIMEOUT) {
+            Err(error) if format!("{error:#}").contains(" is sick") => Ok(None),
+            result => result.map(Some),
+        }
+    })?;
     cluster.kill(leader);
     cluster.leader((leader + 1) % 3, 1);
     await_reads(&cluster, (leader + 1) % 3)?;
