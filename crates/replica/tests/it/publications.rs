@@ -61,7 +61,7 @@ fn reply_and_participants_wait_for_a_lagging_replica() {
     }
 }
 
-/// The vote of a split transaction comes from a read, and used to pass the barrier.
+/// The vote of a split transaction comes from a read, not from the reply to its prepare.
 #[test]
 fn later_transaction_waits_for_a_lagging_replica() {
     let mut world = world();
