@@ -172,7 +172,9 @@ impl Store {
     fn await_ready(&self, id: u64) {
         let is_ready = || probe(&self.nodes.http(id), "/readyz").is_some_and(|it| it.0 == 200);
         let flushes = || self.metric(id, "kontiki_state_persists_total");
+        let start = Instant::now();
         while !is_ready() {
+            assert!(start.elapsed() < 10 * TIMEOUT, "node {id} keeps flushing, but is not ready");
             let before = flushes();
             until("readiness or a flush", || (is_ready() || flushes() > before).then_some(()));
         }
