@@ -43,7 +43,7 @@ const SEAL_AFTER: Duration = Duration::from_millis(20);
 /// The retry interval for a write that ran out of space.
 const DISK_FULL_BACKOFF: Duration = Duration::from_millis(200);
 
-/// The interval between checks of the free space and the reserve.
+/// The longest interval between checks of the free space and the reserve.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct LogWriter {
@@ -147,7 +147,7 @@ impl LogWriter {
                 Err(LogError::NoSpace { .. }) => false,
                 Err(error) => return self.fail(&error.to_string()),
             };
-            if space_checked_at.elapsed() >= SPACE_INTERVAL {
+            if space_checked_at.elapsed() >= SPACE_INTERVAL || self.log.is_space_check_due() {
                 space_checked_at = Instant::now();
                 self.log.set_reserve_depleted(self.reserve.is_depleted());
                 self.log.refresh_space();

@@ -88,6 +88,9 @@ const BUFFER_MAX: usize = 4 << 20;
 /// The last `1 / CRITICAL_RESERVE_DIVISOR` of the reserve is only for votes, no-ops and
 /// configurations.
 const CRITICAL_RESERVE_DIVISOR: u64 = 4;
+/// The free space is checked again once the log has written `1 / HEADROOM_DIVISOR` of what was left
+/// above its minimum. The divisor is large because flushes and compactions use the same disk.
+const HEADROOM_DIVISOR: u64 = 64;
 /// Maximum number of groups created per frame.
 const GROUPS_PER_FRAME_MAX: usize = 256;
 
@@ -200,6 +203,8 @@ pub struct Log<D: Disk> {
     full: bool,
     /// The file system's free space at the last check.
     free: u64,
+    /// The bytes appended since that check.
+    unchecked_bytes: u64,
     /// See [`Log::set_reserve_depleted`].
     is_reserve_depleted: bool,
     failed: bool,
@@ -373,9 +378,10 @@ impl<D: Disk> Log<D> {
     }
 
     /// Checks the free disk space, and returns whether new proposals should be refused. Call it
-    /// about once a second, and after [`LogError::NoSpace`]. It allocates a spare segment only if
-    /// the reserve needs one, because that blocks writes. While the disk is full, the log gives
-    /// back the space that it does not need, here and in [`Log::maintain`].
+    /// about once a second, when [it is due](Log::is_space_check_due), and after
+    /// [`LogError::NoSpace`]. It allocates a spare segment only if the reserve needs one, because
+    /// that blocks writes. While the disk is full, the log gives back the space that it does not
+    /// need, here and in [`Log::maintain`].
     pub fn refresh_space(&mut self) -> bool {
         if self.full {
             // A spare that cannot be shrunk has left the pool, and the next startup finds it.
@@ -385,10 +391,18 @@ impl<D: Disk> Log<D> {
             let _ = self.pool.fill();
         }
         self.free = self.disk.free_space(&self.directory).unwrap_or(u64::MAX);
+        self.unchecked_bytes = 0;
         self.full = self.is_short_of_room()
             || self.free < self.config.free_bytes_min
             || self.is_reserve_depleted;
         self.full
+    }
+
+    /// Returns whether the writes since the last [`Log::refresh_space`] call for another. Within one
+    /// second, fast writes could fill the disk and spend the room that deletions need.
+    pub fn is_space_check_due(&self) -> bool {
+        let headroom = self.free.saturating_sub(self.config.free_bytes_min);
+        !self.full && self.unchecked_bytes > headroom / HEADROOM_DIVISOR
     }
 
     /// Makes the disk count as full from the next [`Log::refresh_space`] on, for as long as the
@@ -543,6 +557,7 @@ impl<D: Disk> Log<D> {
         let frame = Frame { crc, length: (length - frame::HEADER) as u32, ..frame };
         self.current.index.add_frame(offset, &frame, &self.buffer[frame::HEADER..]);
         self.current.end += size;
+        self.unchecked_bytes += size;
         self.sequence += 1;
         self.crc = crc;
         Ok(offset)

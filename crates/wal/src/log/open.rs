@@ -127,6 +127,7 @@ impl<D: Disk> Log<D> {
                 (header.number, header.generation, header.capacity);
             closed.push_back(ClosedSegment { number, generation, capacity, end });
         }
+        let free = disk.free_space(directory).unwrap_or(u64::MAX);
         let log = Self {
             current: recovery_segment.current,
             sequence: recovery_segment.sequence,
@@ -145,7 +146,8 @@ impl<D: Disk> Log<D> {
             counters,
             copy_pass: None,
             full: false,
-            free: u64::MAX,
+            free,
+            unchecked_bytes: 0,
             is_reserve_depleted: false,
             failed: false,
             _lock: lock,

@@ -30,10 +30,11 @@ fn value(seed: u64) -> String {
     text
 }
 
-/// Writes until the disk is full, and returns the number of values written.
+/// Writes at full speed until the disk is full, and returns the number of values written.
 fn fill(client: &mut Client) -> usize {
+    let value = value(1);
     for number in 0..4000 {
-        match client.run(&["SET", &format!("key:{number}"), &value(number as u64)]) {
+        match client.run(&["SET", &format!("key:{number}"), &value]) {
             Ok(_) => {}
             Err(error) => {
                 assert!(error.starts_with("MISCONF"), "{error}");
@@ -90,7 +91,7 @@ fn check_emptied_store_accepts_writes(nodes: usize, free_mib: u64, value_kib: us
     let (mut client, value) = (cluster.client(0), value(1).repeat(value_kib / 256));
     let mut keys = (0..).map(|number| format!("key:{number}"));
     until("a full disk", || {
-        // The node checks its space once a second.
+        // Paced, so that flushes and the log's truncation keep up.
         thread::sleep(Duration::from_millis(value_kib as u64 / 40));
         client.run(&["SET", &keys.next()?, &value]).err().filter(|it| it.starts_with("MISCONF"))
     });

@@ -156,6 +156,28 @@ fn detects_full_disk_early_and_recovers() {
     assert_eq!(recovered[&ONE].last(), index + 1);
 }
 
+#[test]
+fn space_checks_keep_pace_with_writes() {
+    let disk = SimDisk::new();
+    let config = LogConfig { reserve_bytes: 4096, free_bytes_min: 1 << 16, ..config(1 << 16) };
+    let (mut log, _) = open(&disk, config).unwrap();
+    assert!(!log.refresh_space());
+    log.update(&[(ONE, append(1..=1, 1))]).unwrap();
+    assert!(!log.is_space_check_due(), "the disk is large");
+
+    let used: u64 = disk.files().iter().map(|file| file.1).sum();
+    disk.set_capacity(used + (1 << 18));
+    assert!(!log.refresh_space());
+    let mut index = 1;
+    while !(log.is_space_check_due() && log.refresh_space()) {
+        index += 1;
+        log.update(&[(ONE, append(index..=index, 1))]).unwrap();
+    }
+    assert_eq!(log.storage_space(), kontiki_raft::StorageSpace::Reserved);
+    log.update(&[(ONE, append(index + 1..=index + 1, 1))]).unwrap();
+    assert!(!log.is_space_check_due(), "a full disk is checked by the clock");
+}
+
 /// On a copy-on-write file system, a write can run out of space in the middle of a segment.
 #[test]
 fn out_of_space_write_can_be_retried() {
