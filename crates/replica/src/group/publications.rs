@@ -49,7 +49,8 @@ pub(super) struct Publications {
     peers: BTreeMap<NodeId, Peer>,
     /// The applied entries that a node has yet to deliver, each with its deadline.
     pending: BTreeMap<Index, Instant>,
-    /// The steps that wait for the pending entries up to an index.
+    /// The steps that wait for the pending entries up to an index. It needs no limit of its own,
+    /// since none waits for longer than [`DELIVERY_TIMEOUT`].
     held: VecDeque<(Index, HeldStep)>,
 }
 
@@ -122,9 +123,8 @@ impl Group {
         step: HeldStep,
         node: &mut GroupContext<'_>,
     ) {
-        let publications = &mut self.publications;
-        if !publications.is_delivered(index) && publications.held.len() < node.config.waiting_max {
-            return publications.held.push_back((index, step));
+        if !self.publications.is_delivered(index) {
+            return self.publications.held.push_back((index, step));
         }
         match step {
             HeldStep::Answer(caller, answer) => self.answer_write(index, caller, answer, node),

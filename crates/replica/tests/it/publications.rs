@@ -4,15 +4,20 @@ use bytes::Bytes;
 use kontiki_commands::command::Write;
 use kontiki_commands::command::numbers::IncrBy;
 use kontiki_commands::command::txn::publish::Publish;
+use kontiki_replica::GroupConfig;
 use kontiki_routing::{Caller, ChangeKind, Message, RequestBody, Target};
-use kontiki_types::{GroupId, NodeId, Slot};
+use kontiki_types::{ClusterVersion, GroupId, NodeId, Slot};
 
 use crate::world::{World, client, session};
 
 /// Returns a cluster in which `b` is in group 1, `a` is in group 2, and node 4 has no replica.
 fn world() -> World {
+    world_with(&GroupConfig::default())
+}
+
+fn world_with(config: &GroupConfig) -> World {
     let groups: &[(u32, &[u64])] = &[(0, &[1, 2, 3]), (1, &[1, 2, 3]), (2, &[1, 2, 3])];
-    let mut world = World::new(4, groups);
+    let mut world = World::with_config(4, groups, |_| ClusterVersion::NEWEST, config);
     world.run(3000);
     world.subscribe_everywhere();
     world
@@ -77,6 +82,23 @@ fn later_transaction_waits_for_a_lagging_replica() {
     for node in world.nodes.values() {
         assert_eq!(node.delivered, ["c 1", "c 2"]);
     }
+}
+
+#[test]
+fn barrier_holds_more_replies_than_requests_may_wait() {
+    let mut world = world_with(&GroupConfig { waiting_max: 4, ..GroupConfig::default() });
+    let (gateway, slow) = (world.leader(1).unwrap(), follower(&world));
+    world.stall_apply(slow);
+    let mut tickets = Vec::new();
+    for number in 1..=8 {
+        tickets.push(publish(&mut world, gateway, number, &["b"]));
+        world.run(15);
+    }
+    assert_eq!(world.node(gateway).delivered.len(), 8);
+    assert!(tickets.iter().all(|ticket| world.take_answer(gateway, *ticket).is_none()));
+    world.resume_apply();
+    world.run(30);
+    assert!(tickets.iter().all(|ticket| world.take_answer(gateway, *ticket).is_some()));
 }
 
 #[test]

@@ -18,7 +18,8 @@ use kontiki_replica::ownership::{
     self, BEGINS_AFTER, CONTROLLER, InitialOwnership, OwnershipBuilder,
 };
 use kontiki_replica::{
-    Core, CoreSettings, Effect, Migrator, MigratorLimits, MigratorOutput, RecoveredReplica,
+    Core, CoreSettings, Effect, GroupConfig, Migrator, MigratorLimits, MigratorOutput,
+    RecoveredReplica,
 };
 use kontiki_routing::{Caller, NodeInfo, Readiness, RequestBody, Response, SessionWrite, Target};
 use kontiki_shard::{Answer as ShardAnswer, Limits, Query};
@@ -127,6 +128,16 @@ impl World {
         groups: &[(u32, &[u64])],
         version: fn(NodeId) -> ClusterVersion,
     ) -> Self {
+        Self::with_config(nodes, groups, version, &GroupConfig::default())
+    }
+
+    /// Like [`World::with_versions`], with the given timeouts and limits.
+    pub fn with_config(
+        nodes: u64,
+        groups: &[(u32, &[u64])],
+        version: fn(NodeId) -> ClusterVersion,
+        config: &GroupConfig,
+    ) -> Self {
         let me = |id| NodeInfo { cluster_version: version(id), version_max: version(id), ..me(id) };
         let ids: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
         let mut world = Self {
@@ -147,7 +158,8 @@ impl World {
         };
         for &id in &ids {
             let infos = ids.iter().map(|&id| me(id));
-            let mut core = Core::new(CoreSettings::new(me(id), infos.collect()));
+            let settings = CoreSettings::new(me(id), infos.collect());
+            let mut core = Core::new(CoreSettings { group: config.clone(), ..settings });
             core.set_time(world.now, world.wall());
             let mut machines = BTreeMap::new();
             for (group, members) in groups {
