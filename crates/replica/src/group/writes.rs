@@ -359,9 +359,12 @@ impl Group {
     /// Returns whether the group has the cluster version that a write needs. Gateways adapt their
     /// writes to it, so one fails this check only just before the group is upgraded.
     fn has_version_for(&self, proposal: &Bytes) -> bool {
-        // No client's command of the newest version gets into the log as it is.
-        let is_command =
-            || Proposal::is_client_write(proposal) && !Proposal::is_native_transaction(proposal);
+        // A script's seed needs no later version here, since only its effects are logged.
+        let is_command = || {
+            Proposal::is_client_write(proposal)
+                && !Proposal::is_native_transaction(proposal)
+                && decode_write(proposal).is_some_and(|write| !write.has_new_command())
+        };
         let is_supported =
             || required_version(proposal).is_some_and(|it| it <= self.state.cluster_version);
         self.state.cluster_version == ClusterVersion::NEWEST

@@ -1,10 +1,12 @@
-//! Nodes and groups below the oldest version that is served.
+//! Nodes and groups below the newest cluster version.
 
+use bytes::Bytes;
+use kontiki_commands::command::{Parsed, parse};
 use kontiki_routing::{RequestBody, Response, Target};
 use kontiki_types::{ClusterVersion, GroupId, Index, NodeId};
 use kontiki_values::Reply;
 
-use crate::world::{World, client, set};
+use crate::world::{World, client, session, set};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -43,4 +45,21 @@ fn outdated_peer_is_ignored_until_it_has_raised_its_directory() {
     world.run(3000);
     assert!(is_alive(&mut world));
     assert_eq!(versions(&mut world), [ClusterVersion::NEWEST.get(); 3]);
+}
+
+/// A gateway sends such a command as soon as all nodes support it, which is before they have promised to.
+#[test]
+fn new_command_waits_for_the_upgrade_of_its_group() {
+    let mut world = world();
+    world.run(3000);
+    let Ok(Parsed::Write(write)) = parse(&["INCREX", "k"].map(Bytes::from), 0) else { panic!() };
+    let write = session(client(1), 1, None, "k", &write, &world);
+    let last = |world: &mut World| world.core(1).replica(GROUP).expect("a replica").last();
+    let before = last(&mut world);
+    let ticket = world.request(1, Target::Group(GROUP), RequestBody::Write(write));
+    world.run(500);
+    assert_eq!(last(&mut world), before);
+
+    world.core(3).directory_upgraded(ClusterVersion::NEWEST);
+    assert!(matches!(world.answer(1, ticket), Response::Reply(Reply::Array(_))));
 }

@@ -9,6 +9,7 @@ use kontiki_values::Reply;
 use crate::command::framework::error;
 use crate::command::keyspace_read::AdvanceTime;
 use crate::command::record::CopyRecord;
+use crate::command::run::WriteRun;
 use crate::command::scripting::functions::Fcall;
 use crate::command::scripting::scripts::{Eval, ExecScripts};
 use crate::command::scripting::seed::Seed;
@@ -28,16 +29,19 @@ impl Parsed {
     /// # Errors
     /// The reply to a command that version 6 lacks.
     pub fn for_version_6(self) -> Result<Self, Reply> {
-        let merge = self.data().map(|it: &ZCombine| &it.merge);
-        let merge = merge.or_else(|| self.data().map(|it: &ZCombineStore| &it.merge));
-        if self.data::<IncrEx>().is_some()
-            || self.data::<XReadGroupClaim>().is_some()
-            || self.data().is_some_and(|it: &BitOp| it.operation.needs_version_7())
-            || merge.is_some_and(|merge| merge.aggregate == Aggregate::Count)
-        {
+        if self.has_new_command() {
             return Err(error::cluster_version(ClusterVersion::SEVENTH, ClusterVersion::SIXTH));
         }
         Ok(self.without_seed())
+    }
+
+    fn has_new_command(&self) -> bool {
+        match self {
+            Self::Read(read) => {
+                read.data().is_some_and(|it: &ZCombine| it.merge.aggregate == Aggregate::Count)
+            }
+            Self::Write(write) => write.has_new_command(),
+        }
     }
 
     /// Removes the [`Seed`] of a script or function call, which gives the encoding of version 6.
@@ -60,12 +64,31 @@ impl Write {
         of_script.or_else(|| self.data().map(|call: &Fcall| call.seed))
     }
 
+    /// Returns whether the write is or contains a client's command that version 6 lacks.
+    pub fn has_new_command(&self) -> bool {
+        let run = self.data().map(|it: &WriteRun| &it.commands.0[..]);
+        self.data::<IncrEx>().is_some()
+            || self.data::<XReadGroupClaim>().is_some()
+            || self.data().is_some_and(|it: &BitOp| it.operation.needs_version_7())
+            || self.data().is_some_and(|it: &ZCombineStore| it.merge.aggregate == Aggregate::Count)
+            || run
+                .or(self.queued_commands())
+                .is_some_and(|it| it.iter().any(Parsed::has_new_command))
+    }
+
+    /// Returns the commands of a transaction, or `None` for any other write.
+    fn queued_commands(&self) -> Option<&[Parsed]> {
+        match (self, self.data()) {
+            (Self::Exec { commands, .. } | Self::Transaction { commands, .. }, _)
+            | (_, Some(ExecScripts { commands, .. })) => Some(commands),
+            _ => None,
+        }
+    }
+
     /// Returns whether the write, or a command in it, is a call whose seed satisfies `predicate`.
     fn has_call(&self, predicate: fn(Seed) -> bool) -> bool {
-        let commands = match (self, self.data()) {
-            (Self::Exec { commands, .. } | Self::Transaction { commands, .. }, _)
-            | (_, Some(ExecScripts { commands, .. })) => commands,
-            _ => return self.seed().is_some_and(predicate),
+        let Some(commands) = self.queued_commands() else {
+            return self.seed().is_some_and(predicate);
         };
         commands.iter().any(|it| matches!(it, Parsed::Write(write) if write.has_call(predicate)))
     }
@@ -85,7 +108,7 @@ impl Write {
             || self.data::<WriteRound>().is_some()
             || matches!(self, Self::Txn { step } if matches!(**step,
                 Step::Execute { .. } | Step::Prepare { locks: LockSet::Hashes(_), .. }));
-        match is_new || self.has_call(|seed| seed.0.is_some()) {
+        match is_new || self.has_new_command() || self.has_call(|seed| seed.0.is_some()) {
             true => ClusterVersion::SEVENTH,
             false => ClusterVersion::SIXTH,
         }
@@ -114,7 +137,14 @@ mod tests {
             ("ZINTERSTORE k 1 k AGGREGATE MAX", false),
         ] {
             let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
-            assert_eq!(parse(&words, 3).unwrap().for_version_6().is_err(), is_new, "{line}");
+            let command = parse(&words, 3).unwrap();
+            let exec = scripts::exec(Vec::new(), vec![command.clone()]);
+            let run = WriteRun::new(vec![Parsed::Write(exec.clone())]).into();
+            for write in [exec, run] {
+                let version = write.min_cluster_version();
+                assert_eq!(version == ClusterVersion::SEVENTH, is_new, "{line}");
+            }
+            assert_eq!(command.for_version_6().is_err(), is_new, "{line}");
         }
     }
 
