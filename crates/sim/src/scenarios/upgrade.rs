@@ -30,6 +30,9 @@ const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A command that the previous cluster version lacks.
+const NEW_COMMAND: [&str; 2] = ["INCREX", "counter of the new release"];
+
 fn fails<T>(message: String) -> Result<T, Violation> {
     Err(Violation::new("The cluster version rises once all nodes support it", message))
 }
@@ -62,6 +65,10 @@ impl Upgrade {
             if let Some(error) = write_hash(&mut cluster, &mut load, node)? {
                 return fails(format!("{node} refuses a hash at version {old}: {error}"));
             }
+            // A node of the old release would stop at this command's entry.
+            if call(&mut cluster, &mut load, node, &NEW_COMMAND)?.is_none() {
+                return fails(format!("{node} accepts {NEW_COMMAND:?} at version {old}"));
+            }
             if cluster.random().chance(300) {
                 // A downgrade is possible until all nodes are upgraded.
                 restart_with_version(&mut cluster, &mut load, node, old)?;
@@ -79,6 +86,9 @@ impl Upgrade {
                 ));
             }
             run(&mut cluster, &mut load, 100)?;
+        }
+        if let Some(error) = call(&mut cluster, &mut load, nodes[0], &NEW_COMMAND)? {
+            return fails(format!("{NEW_COMMAND:?} fails after the upgrade: {error}"));
         }
         // Restart each node again. After a long downtime, it catches up by snapshot.
         for &node in &nodes {
@@ -125,9 +135,19 @@ fn write_hash(
     load: &mut Load,
     node: NodeId,
 ) -> Result<Option<String>, Violation> {
-    let client = cluster.client(node);
     let script = "return redis.call('HSET', KEYS[1], 'field', math.random(1000))";
-    if !cluster.call(client, &Call::new(&["EVAL", script, "1", "hash"])) {
+    call(cluster, load, node, &["EVAL", script, "1", "hash"])
+}
+
+/// Sends a command to a node, and returns its error, if any.
+fn call(
+    cluster: &mut StoreCluster,
+    load: &mut Load,
+    node: NodeId,
+    words: &[&str],
+) -> Result<Option<String>, Violation> {
+    let client = cluster.client(node);
+    if !cluster.call(client, &Call::new(words)) {
         return fails(format!("{node} is down"));
     }
     let end = cluster.now() + REPLY_TIMEOUT;
