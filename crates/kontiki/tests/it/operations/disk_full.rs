@@ -91,8 +91,6 @@ fn check_emptied_store_accepts_writes(nodes: usize, free_mib: u64, value_kib: us
     let (mut client, value) = (cluster.client(0), value(1).repeat(value_kib / 256));
     let mut keys = (0..).map(|number| format!("key:{number}"));
     until("a full disk", || {
-        // Paced, so that flushes and the log's truncation keep up.
-        thread::sleep(Duration::from_millis(value_kib as u64 / 40));
         client.run(&["SET", &keys.next()?, &value]).err().filter(|it| it.starts_with("MISCONF"))
     });
     until("the deletion", || client.run(&["FLUSHALL"]).ok());
