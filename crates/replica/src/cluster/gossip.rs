@@ -7,7 +7,8 @@
 //!
 //! Invariants
 //! - The configuration with the higher epoch wins, and so does the leader with the higher term.
-//!   Reordered, delayed and duplicated gossip is therefore harmless.
+//!   Within a term, its later announcement does. Reordered, delayed and duplicated gossip is
+//!   therefore harmless.
 //! - `routing_version` increases whenever anything in the routing table changes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -250,8 +251,12 @@ impl GossipState {
     ) -> BTreeSet<GroupId> {
         let peer = self.peers.entry(from).or_default();
         peer.set_boot_id(led.boot_id);
+        if led.to < peer.last_change {
+            // It was overtaken. Voters change within a term, and the peer would not repeat the newer ones.
+            return BTreeSet::new();
+        }
         if led.from <= peer.last_change {
-            peer.last_change = peer.last_change.max(led.to);
+            peer.last_change = led.to;
         }
         let mut changed = BTreeSet::new();
         for LedGroup { group, term, voters } in led.groups {
@@ -443,5 +448,18 @@ mod tests {
         let mut restarted = GossipState::default();
         restarted.record_summary(NodeId(1), &summary, now);
         assert_eq!(restarted.latest_log_time(now), LogTime(5_400));
+    }
+
+    #[test]
+    fn late_announcement_does_not_bring_back_earlier_voters() {
+        let announcement = |to, voters: &[u64]| {
+            let voters = voters.iter().copied().map(NodeId).collect();
+            let groups = vec![LedGroup { group: FIRST_GROUP, term: Term(4), voters }];
+            Leaderships { boot_id: BootId::default(), from: 0, to, groups }
+        };
+        let mut gossip = GossipState::default();
+        gossip.record_leaderships(NodeId(1), announcement(2, &[1, 2]));
+        assert!(gossip.record_leaderships(NodeId(1), announcement(1, &[1, 2, 3])).is_empty());
+        assert!(gossip.remote_voters().eq([NodeId(1), NodeId(2)]));
     }
 }
